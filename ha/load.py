@@ -70,13 +70,15 @@ class Using(Protocol):
 
 def added_strain(use: Using, capacity: Use, guest: Use) -> float:
     """By how much the guest raises it. Grows with the guest and with what is there already; 0 where no capacity is known."""
-    cores, memory = (
-        _share(guest.cores or capacity.cores, capacity.cores),
-        _share(guest.memory_bytes, capacity.memory_bytes),
-    )
-    cores_before, memory_before = _share(use.cores, capacity.cores), _share(use.memory_bytes, capacity.memory_bytes)
-    # (a + b)^2 - a^2, without the cancellation.
-    return cores * (2 * cores_before + cores) + MEMORY_WEIGHT * memory * (2 * memory_before + memory)
+    # (a + b)^2 - a^2, without the cancellation; and without `_share`, since it is asked of each node for each guest.
+    added = 0.0
+    if (whole := capacity.cores) > 0.0:
+        share = (guest.cores or whole) / whole
+        added += share * (2 * (use.cores / whole if use.cores > 0.0 else 0.0) + share)
+    if (whole := capacity.memory_bytes) > 0.0:
+        share = guest.memory_bytes / whole
+        added += MEMORY_WEIGHT * share * (2 * (use.memory_bytes / whole if use.memory_bytes > 0.0 else 0.0) + share)
+    return added
 
 
 def load(use: Use, capacity: Use) -> float:

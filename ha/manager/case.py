@@ -5,7 +5,6 @@ there is, whose life and uid still decide who may run the guest. Nothing else ch
 """
 
 from collections.abc import Collection
-from dataclasses import dataclass
 
 import msgspec
 
@@ -30,8 +29,7 @@ STALE_LOCKS = frozenset(
 )
 
 
-@dataclass(frozen=True, slots=True)
-class Case:
+class Case(msgspec.Struct, frozen=True):
     view: View
     resource: Resource
     now: float

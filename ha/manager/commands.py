@@ -291,8 +291,8 @@ def actions(view: View, services: Mapping[str, Service], resources: Mapping[Sid,
         if answer is not None and answer.version == command.version:
             found.append(ForgetCommand(command.id, command_path(command.id), command.version))
     for sid, service in services.items():
-        resource = resources.get(Sid(sid))
         is_committed = is_stopping(service) and view.status.service_status.get(sid) == service
-        if is_committed and resource is not None and resource.wants_running and view.resources is not None:
+        resource = resources.get(Sid(sid)) if is_committed else None
+        if resource is not None and resource.wants_running and view.resources is not None:
             found.append(RequestStopped(Sid(sid)))
     return tuple(found)

@@ -43,6 +43,10 @@ def begin(case: Case, service: Service, verb: str, target: str, cause: str, *, c
     return msgspec.structs.replace(entry, carried_to=target, carried_uid=member.uid if member is not None else "")
 
 
+def runs_it(node: str) -> str:
+    return f"{node} runs it"
+
+
 def held(lock: str) -> str:
     return (
         f"a task holds it (lock {lock}); it goes on when that has ended, or when a lock that nobody holds is taken off"
@@ -70,12 +74,12 @@ def while_running(case: Case, service: Service) -> Service:
     if case.view.status.disarm is not None:
         return case.explain(service, f"{here} runs it; nothing moves while HA is being disarmed", Remedy.wait)
     if case.placing.is_free(case.sid) and not service.maintenance_node:
-        return case.explain(service, f"{here} runs it")
+        return case.explain(service, runs_it(here))
     choice = case.choose(Preference.none, current=here, maintenance_node=_way_back(case, service))
     if not choice.node:
         return case.explain(service, f"{here} runs it, against the rules: {choice.why}", Remedy.make_room, Remedy.wait)
     if choice.node == here:
-        return case.explain(service, f"{here} runs it")
+        return case.explain(service, runs_it(here))
     if waits := _waits(case, service, f"{choice.node} would be better"):
         return waits
     return begin(case, service, MIGRATE, choice.node, f"{choice.node} is better: {choice.why}")
@@ -252,7 +256,7 @@ def order_where_it_lies(case: Case, service: Service, place: str, how: str = "")
 
 
 def _doing(service: Service) -> str:
-    return f"{service.node} runs it" if service.state is State.started else "it waits to be started"
+    return runs_it(service.node) if service.state is State.started else "it waits to be started"
 
 
 def _waits(case: Case, service: Service, what: str) -> Service | None:

@@ -39,9 +39,10 @@ def fences(view: View, services: Mapping[str, Service]) -> tuple[FenceLease, ...
     nodes would read its slot for ever."""
     held = {uid: (NodeName(uid), lease) for uid, lease in view.departed.items()}
     for service in services.values():
-        node = view.nodes.get(NodeName(service.node))
-        held |= {uid: (NodeName(service.node), lease) for uid, lease in departed.leases(view, service).items()}
-        if node is not None and node.lease is not None and service.state is State.fence:
+        if view.departed:
+            held |= {uid: (NodeName(service.node), lease) for uid, lease in departed.leases(view, service).items()}
+        node = view.nodes.get(NodeName(service.node)) if service.state is State.fence else None
+        if node is not None and node.lease is not None:
             held[node.uid] = node.name, node.lease
     return tuple(
         FenceLease(

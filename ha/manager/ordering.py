@@ -10,7 +10,6 @@ may take them (`placing`), else each would wait for the other.
 """
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
 
 import msgspec
 
@@ -34,8 +33,7 @@ LEAVE_S = 40
 _NEVER = 1 << 60
 
 
-@dataclass(frozen=True, slots=True)
-class Hold:
+class Hold(msgspec.Struct, frozen=True):
     """Why it waits for `sid`, as a part of a sentence. Times in seconds since the epoch: when that changes by itself, and
     when it waits no longer; `_NEVER` where it does not."""
 

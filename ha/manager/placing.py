@@ -28,6 +28,7 @@ class Placing:
         self.modes: Mapping[NodeName, Mode] = {name: node_mode(view, name) for name in view.nodes}
         self._put: dict[Sid, Placed] = {}
         self._tracked: dict[NodeName, frozenset[str]] = {}
+        self._batches: dict[str, Sequence[tuple[Sid, Startup]]] = {}
         self._latest: tuple[tuple[str, ...], frozenset[str]] | None = None
 
     def mode(self, name: str) -> Mode:
@@ -42,7 +43,8 @@ class Placing:
 
     def is_free(self, sid: Sid) -> bool:
         """No rule speaks of it."""
-        return self._view.rules.terms(sid).is_free
+        terms = self._view.rules.by_sid.get(sid)
+        return terms is None or terms.is_free
 
     def group(self, sid: Sid) -> Sequence[Sid]:
         """It and those that must run with it."""
@@ -87,18 +89,23 @@ class Placing:
 
     def batch(self, name: str) -> Sequence[tuple[Sid, Startup]]:
         """Those that lost their node together, first ones by their `startup` options first."""
-        return self._batches.get(name, ())
+        if name not in self._batches:
+            configs = self._view.configs
+            members = [
+                (sid, configs[sid].startup if sid in configs else Startup()) for sid in self._members.get(name, ())
+            ]
+            self._batches[name] = sorted(members, key=lambda one: (one[1].place, one[0]))
+        return self._batches[name]
 
     @cached_property
-    def _batches(self) -> Mapping[str, Sequence[tuple[Sid, Startup]]]:
-        found: dict[str, list[tuple[Sid, Startup]]] = {}
-        for name, service in self._view.status.service_status.items():
-            config = self._view.configs.get(Sid(name))
-            startup = config.startup if config is not None else Startup()
+    def _members(self) -> Mapping[str, Sequence[Sid]]:
+        """Of each batch."""
+        found: dict[str, list[Sid]] = {}
+        for sid, service in self._view.status.service_status.items():
             # Those whose turn comes in this very round have no batch yet: they are still in the life that has ended.
             for batch in {service.batch, f"{service.node}/{service.incarnation}"}:
-                found.setdefault(batch, []).append((Sid(name), startup))
-        return {name: sorted(members, key=lambda one: (one[1].place, one[0])) for name, members in found.items()}
+                found.setdefault(batch, []).append(Sid(sid))
+        return found
 
     def choose(
         self,

@@ -14,10 +14,11 @@ from ha.status import ManagerStatus, Mode, Service, State
 from ha.view import View, config_path
 from kvorum.ids import Sid
 
-from . import arming, balancing, commands, nodes, ordering, states
+from . import arming, balancing, commands, moving, nodes, ordering, states
 from .case import Case
 from .decision import Action, Decision, MoveConfig
 from .placing import Placing
+from .steady import steady
 from .strangers import told_apart
 
 
@@ -59,9 +60,13 @@ def _settle_all(
 ) -> dict[str, Service]:
     services: dict[str, Service] = {}
     order = in_order(resources, held, view.rules.orders)
+    well = steady(view, resources, placing, held)
     # That one had better be elsewhere must not cost another one, which is down, the room that it needs.
-    order.sort(key=lambda sid: _has_its_place(view, placing, held.get(sid)))
+    order.sort(key=lambda sid: sid in well or _has_its_place(view, placing, held.get(sid)))
     for sid in order:
+        if sid in well and (placing.is_free(sid) or _stays(Case(view, resources[sid], now, placing), held[sid])):
+            services[sid] = held[sid]
+            continue
         entry = held.get(sid)
         if sid in resources:
             service = states.settle(Case(view, resources[sid], now, placing), entry)
@@ -73,6 +78,10 @@ def _settle_all(
         if service is not entry:
             placing.put(sid, service)
     return services
+
+
+def _stays(case: Case, service: Service) -> bool:
+    return moving.while_running(case, service) == service
 
 
 def _has_its_place(view: View, placing: Placing, service: Service | None) -> bool:
@@ -120,7 +129,7 @@ def _moves(
     """Of files whose guests are free: recovered ones, and those that have stopped for it."""
     moves: list[MoveConfig] = []
     for sid, service in services.items():
-        if service.state not in (State.recovery, State.relocate) or not service.target:
+        if not service.target or service.state not in (State.recovery, State.relocate):
             continue
         config = view.configs.get(Sid(sid))
         if view.status.service_status.get(sid) != service or config is None or Sid(sid) not in resources:

@@ -22,9 +22,9 @@ from kvorum.ids import NodeName
 def told_apart(view: View) -> View:
     services = view.status.service_status
     names = {str(member.uid): name for name, member in view.nodes.items()}
-    known = {sid: _by_member(view, names, service) for sid, service in services.items()}
-    if all(known[sid] is service for sid, service in services.items()):
+    if all(names.get(one.node_uid) == one.node and not one.carried_to for one in services.values()):
         return view
+    known = {sid: _by_member(view, names, service) for sid, service in services.items()}
     return replace(view, status=msgspec.structs.replace(view.status, service_status=known))
 
 

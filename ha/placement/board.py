@@ -299,24 +299,25 @@ class Board:
 
     # What is better
 
-    def _rank(self, fit: Iterable[NodeName], query: Query, terms: Terms) -> list[tuple[int, float, bool, NodeName]]:
+    def _rank(self, fit: Collection[NodeName], query: Query, terms: Terms) -> list[tuple[int, float, bool, NodeName]]:
         """Best first: cost, score, not where it is, name."""
         own = self.placed.get(query.sid)
         if own is not None:
             self._count(query.sid, own, -1)
         use = self.demand(query.sid).expected(self._mode)
         costs = self._costs(fit, terms)
-        ranked = [(costs[name], self._score(name, use), name != query.current, name) for name in fit]
+        scores = zip(fit, self._scores(fit, use), strict=True)
+        ranked = [(costs[name], score, name != query.current, name) for name, score in scores]
         if own is not None:
             self._count(query.sid, own, 1)
         ranked.sort()
         return ranked
 
-    def _score(self, name: NodeName, use: Use) -> float:
-        tally = self._tallies[name]
+    def _scores(self, names: Iterable[NodeName], use: Use) -> list[float]:
+        tallies, nodes = self._tallies, self.situation.nodes
         if self._mode is Mode.basic:
-            return float(tally.guests)
-        return added_strain(tally, self.situation.nodes[name].capacity, use)
+            return [float(tallies[name].guests) for name in names]
+        return [added_strain(tallies[name], nodes[name].capacity, use) for name in names]
 
     def _cost(self, name: NodeName, terms: Terms) -> int:
         """The weight of unfulfilled wishes."""
@@ -324,7 +325,10 @@ class Board:
 
     def _costs(self, names: Iterable[NodeName], terms: Terms) -> dict[NodeName, int]:
         """Of each of the nodes. Partners are looked up once, not once for each node: hundreds may have to be apart."""
-        costs = {name: sum(wish.cost(name) for wish in terms.wishes) for name in names}
+        costs = dict.fromkeys(names, 0)
+        for wish in terms.wishes:
+            for name in costs:
+                costs[name] += wish.cost(name)
         for affinity in terms.affinities:
             there = Counter(place for partner in affinity.partners if (place := self._destination(partner)))
             elsewhere = there.total() if affinity.affinity is Affinity.positive else 0

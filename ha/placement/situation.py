@@ -4,6 +4,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+import msgspec
+
 from ha.load import NOTHING, Demand, Mode, Use
 from ha.rules import Compiled
 from kvorum.ids import NodeName, Sid
@@ -22,8 +24,7 @@ class NodeFacts:
     measured: Use | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class Placed:
+class Placed(msgspec.Struct, frozen=True, gc=False):
     """Where a resource is; `target` is where it goes. One that neither runs nor starts is not active: it takes no room.
 
     An empty `node`: it is nowhere and looks for a place.

@@ -1,0 +1,33 @@
+"""The manager's short way for guests that run well comes to what the long one does."""
+
+from typing import Any
+
+import pytest
+
+from ha.manager import Decision, decide
+from ha.manager import round as rounds
+from ha.manager.steady import steady
+from ha.sim import daemon
+from ha.sim.world import simulate
+from ha.view import View
+
+
+def test_every_round_decides_the_same_when_nobody_counts_as_steady(monkeypatch: pytest.MonkeyPatch) -> None:
+    spared: list[str] = []
+
+    def counted(*given: Any) -> set[str]:
+        found = steady(*given)
+        spared.extend(found)
+        return found
+
+    def both_ways(view: View, now: float) -> Decision:
+        monkeypatch.setattr(rounds, "steady", lambda *_: set())
+        long = decide(view, now)
+        monkeypatch.setattr(rounds, "steady", counted)
+        assert decide(view, now) == long
+        return long
+
+    monkeypatch.setattr(daemon, "decide", both_ways)
+    for seed in range(40):
+        assert not simulate(seed).violation
+    assert len(spared) > 500
