@@ -293,7 +293,8 @@ class Case(msgspec.Struct, frozen=True):
         place = self.place()
         if not place:
             return self.explain(service, "its config file is gone", Remedy.disable)
-        if place != service.node:
+        # An operator's stop is an order to let go already, and any other would forget it before resources.cfg says so.
+        if place != service.node and not is_stopping(service):
             return self.order_release(service, place)
         if self.is_lost(service):
             return self.turn(service, State.fence, self.silence(service), remedies=(Remedy.wait,))

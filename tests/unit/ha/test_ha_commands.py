@@ -238,6 +238,18 @@ def test_a_stop_is_carried_out_and_written_where_it_stays() -> None:
     assert _status(decide(wanted, NOW + 4)).service_status[VM].state is State.started
 
 
+def test_a_stop_counts_though_a_person_moves_the_file_before_resources_cfg_says_so() -> None:
+    view = _view("stop vm:100 30")
+    moved = replace(_after(view, decide(view, NOW)), commands=(), configs={**view.configs, VM: Config(N3, 9)})
+    moved = _after(moved, decide(moved, NOW + 1))
+    entry = moved.status.service_status[VM]
+    assert entry.node == "n1", "it has not let go yet"
+    assert RequestStopped(VM) in decide(moved, NOW + 2).actions
+    off = _node("n1", results={entry.uid: Result(sid=VM, state=entry.state, exit_code=0)})
+    entry = _status(decide(replace(moved, nodes={**view.nodes, N1: off}), NOW + 3)).service_status[VM]
+    assert (entry.state, entry.node) == (State.request_stop, "n3")
+
+
 @pytest.mark.parametrize("fate", ["it restarts", "it is fenced", "HA is disarmed"])
 def test_a_stop_counts_though_its_node_goes_before_resources_cfg_says_so(fate: str) -> None:
     view = _view("stop vm:100 30")
