@@ -436,7 +436,8 @@ def _parse_guest(content: bytes) -> tuple[str, Demand, Startup, frozenset[str] |
         lock, storages = config.get("lock", ""), written_storages(config)
         cores = int(config.get("cores", "0")) * max(1, int(config.get("sockets", "1")))
         memory = parse_properties(config.get("memory", "512"), default_key="current").get("current", "512")
-        demand = Demand(Use(float(cores), float(int(memory) * _MIB)))
+        # Less than nothing would make room for others.
+        demand = Demand(Use(float(max(0, cores)), float(max(0, int(memory)) * _MIB)))
         return lock, demand, parse_startup(config.get("startup", "")), storages
     except (KvorumError, ValueError, OverflowError):
         return lock, Demand(), Startup(), storages

@@ -89,6 +89,12 @@ def test_a_number_beyond_all_measure_in_one_guests_file_keeps_no_manager_from_it
     assert (config.lock, config.startup.place) == ("backup", math.inf)
 
 
+def test_a_guest_that_asks_for_less_than_nothing_makes_no_room_for_others() -> None:
+    files = {"nodes/n1/lxc/101.conf": b"memory: -4096\ncores: -2\n"}
+    config = manager_view(_reading(files), ME, Parsed(), Absences(), now=1.0).configs["ct:101"]  # type: ignore[index]
+    assert (config.demand.most.cores, config.demand.most.memory_bytes) == (0, 0)
+
+
 def test_a_resources_file_that_does_not_parse_is_no_empty_one() -> None:
     assert manager_view(_reading({RESOURCES_CFG: b"vm 100\n"}), ME, Parsed(), Absences(), now=1.0).resources is None
     assert manager_view(_reading({}), ME, Parsed(), Absences(), now=1.0).resources == {}
