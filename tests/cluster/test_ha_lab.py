@@ -6,6 +6,7 @@ last. Where a guest is at the beginning of a test is whatever the test before le
 
 import json
 import secrets
+import signal
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -300,6 +301,34 @@ def test_an_operators_command_moves_the_guest_live_and_is_answered(lab: Lab, wat
     goes_on(lab, boot, count + 4)
     refused = command(lab, source, f"migrate {VM} {target.name}")
     assert (refused["state"], "already" in refused["cause"]) == ("refused", True)
+
+
+def test_a_planned_reboot_with_the_policy_migrate_does_not_interrupt_the_vm(lab: Lab, watch: SingleRunWatch) -> None:
+    node = owner(lab, VM)
+    other = next(one for one in lab.nodes if one.name != node.name)
+    # The lab starts kvorum-ha again when it has ended, which would call the guests back before the power is cut.
+    for sid in SIDS:
+        kvorum_ha(node, "set", sid, "--no-failback")
+    node.run(["sh", "-c", "echo 'ha: shutdown_policy=migrate' >>/etc/kvorum/datacenter.cfg"])
+    # A lab has no systemd to say that the host goes down. This goes with the node's mounts.
+    node.run(["mount", "-t", "tmpfs", "none", "/usr/local/sbin"])
+    systemctl = node.path("/usr/local/sbin/systemctl")
+    systemctl.write_text("#!/bin/sh\necho 1 reboot.target start waiting\n")
+    systemctl.chmod(0o755)
+    boot, count = newest_beat(lab)
+    starts = node.unit("kvorum-ha")["starts"]
+    node.kill_unit("kvorum-ha", signal.SIGTERM)
+    until(lambda: node.unit("kvorum-ha")["starts"] > starts, "kvorum-ha's end")
+    node.kill()
+    for sid in SIDS:
+        runs_elsewhere(lab, watch, sid, node)
+    goes_on(lab, boot, count + 4)
+    node.start()
+    until(lambda: is_all_well(lab, watch), "the node's return")
+    assert newest_beat(lab)[0] == boot
+    kvorum_ha(other, "set", VM, "--failback")
+    until(lambda: watch.where(VM) == {node.name} and is_all_well(lab, watch), "the VM's way back")
+    goes_on(lab, boot, newest_beat(lab)[1] + 2)
 
 
 def test_disarmed_no_lease_is_held_and_guests_run_on(lab: Lab, watch: SingleRunWatch) -> None:
