@@ -14,7 +14,7 @@ import os
 import shlex
 import signal
 import subprocess
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -28,6 +28,8 @@ _REAP_TIMEOUT_S = 5.0
 _HANG_UP_S = 2.0
 # Characters of stderr that an error carries in its details; they travel in gRPC metadata, which is small.
 STDERR_KEPT = 1000
+# Runs the words that it reads, and nothing when its input ends without any, as it does when the agent dies: xargs(1).
+_GATE = ("xargs", "--null", "--no-run-if-empty", "--exit", "env", "--")
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,22 +55,30 @@ async def run(
     cwd: Path | None = None,
     ok_codes: Collection[int] = (0,),
     remedy: str = "",
+    admit: Callable[[int], Awaitable[None]] | None = None,
 ) -> Completed:
     """Run to the end. `input` is fed to stdin, or is an open file to read from; `env` adds to the environment.
+
+    `admit` gets the pid of the program's parent, to put it into a cgroup say. The program begins when that has returned, and
+    never when it raises. Such a program has no input, and of its exit status only success or failure is known.
 
     Raises CommandFailed when the program cannot be started or its exit status is not in `ok_codes`, Timeout when it was
     killed after `timeout_s` seconds.
     """
     command = tuple(str(part) for part in argv)
     log.debug("run: %s", shlex.join(command))
-    starting = asyncio.create_subprocess_exec(*command, **_surroundings(input, env, cwd))
+    assert admit is None or input is None
+    first, fed = (command, input) if admit is None else (_GATE, b"".join(os.fsencode(word) + b"\0" for word in command))
+    starting = asyncio.create_subprocess_exec(*first, **_surroundings(fed, env, cwd))
     try:
         process = await _started(asyncio.ensure_future(starting))
     except OSError as error:
-        raise _not_started(command, error) from error
+        raise _not_started(first, error) from error
     try:
         async with asyncio.timeout(timeout_s):
-            stdout, stderr = await process.communicate(input if isinstance(input, bytes) else None)
+            if admit is not None:
+                await admit(process.pid)
+            stdout, stderr = await process.communicate(fed if isinstance(fed, bytes) else None)
     except TimeoutError:
         await _kill_and_reap(process)
         raise _too_late(command, timeout_s) from None

@@ -79,7 +79,8 @@ class GuestDriver(Protocol):
     """
 
     async def start(self, guest: Guest, permit: Permit) -> None:
-        """Returns when the guest runs. Refused when it already does. Asks for `permit` last, `check` at the very last."""
+        """Returns when the guest runs. Refused when it already does. Asks for `permit` last, and for `check` when there is a
+        process that HA's keeper would end and that has run nothing of the guest yet."""
 
     async def shutdown(self, vmid: Vmid, *, timeout_s: float) -> None:
         """Ask the guest to power off and wait. Raises Timeout when it still runs then. No error when it is stopped."""

@@ -7,6 +7,7 @@ stopped is believed when its process is gone from /proc, not when a daemon says 
 
 import asyncio
 import contextlib
+import json
 import logging
 import os
 from collections import defaultdict
@@ -141,11 +142,18 @@ class KvmDriver:
         await self.prepare()
         await permit.ask()
 
+        is_made = False
+
         def create(connection: Connection) -> None:
+            nonlocal is_made
             # Here, since the connection and a thread may have been waited for.
             permit.check()
-            # No flags: the guest survives this connection (no AUTODESTROY) and runs at once (no PAUSED).
-            connection.createXML(domain.xml, 0)
+            # No AUTODESTROY: the guest survives this connection.
+            made = connection.createXML(domain.xml, libvirt.VIR_DOMAIN_START_PAUSED)
+            is_made = True
+            # While libvirt hung there was no process for the keeper to end, and the guest may run elsewhere by now.
+            permit.check()
+            made.resume()
 
         try:
             await self.link.call(
@@ -156,9 +164,10 @@ class KvmDriver:
                 # Some that hang must not keep anybody from asking for a state.
                 is_long=True,
             )
-        except (Timeout, Unreachable, asyncio.CancelledError):
-            # It may have come up all the same. Who is told that it did not may start it elsewhere.
-            await asyncio.shield(self._leave_nothing(guest.vmid))
+        except (KvorumError, asyncio.CancelledError) as error:
+            # Without an answer it may have come up all the same. Who is told that it did not may start it elsewhere.
+            if is_made or isinstance(error, Timeout | Unreachable | asyncio.CancelledError):
+                await asyncio.shield(self._leave_nothing(guest.vmid))
             raise
         log.info("guest %s: started (%s)", guest.vmid, self.host.accel)
 
@@ -170,11 +179,12 @@ class KvmDriver:
 
     async def end_late_start(self, vmid: Vmid) -> None:
         """After an agent that died in `start`: returns when libvirt is through with that start, however long it takes. A guest
-        that is up is left alone, since everybody sees it; what comes up only now is ended, since it may be looked for elsewhere.
+        that has run is left alone, since everybody sees it; one that was only made, or is yet to be, would stand still for ever,
+        and is ended.
 
         Raises while that is not certain; then ask again.
         """
-        if vmid in await self._processes():
+        if vmid in await self._processes() and await self._has_run(vmid):
             return
         with contextlib.suppress(NotFound):
             # Only that libvirt does not know it is certain: one that it ends may be on its way up still.
@@ -191,6 +201,20 @@ class KvmDriver:
         process = (await self._processes()).get(vmid)
         if process is not None:
             await self._kill(vmid, process)
+
+    async def _has_run(self, vmid: Vmid) -> bool:
+        """libvirt calls a guest that was made paused and one that a person paused the same; QEMU's run state tells them apart."""
+
+        def ask(domain: Any) -> bool:
+            if domain.state()[0] != libvirt.VIR_DOMAIN_PAUSED:
+                return True
+            answer = json.loads(libvirt_qemu.qemuMonitorCommand(domain, '{"execute": "query-status"}', 0))
+            return bool(answer["return"]["status"] != "prelaunch")
+
+        try:
+            return await self._domain(vmid, ask, is_idempotent=True)
+        except NotFound:
+            return True  # a process without a domain counts as running
 
     async def shutdown(self, vmid: Vmid, *, timeout_s: float) -> None:
         loop = asyncio.get_running_loop()

@@ -32,6 +32,7 @@ from agent.guests.lxc_config import (
     monitor_cgroup,
     monitor_end_cgroup,
     mounted_at,
+    start_cgroup,
 )
 from agent.guests.lxc_log import first_error, signal_number
 from agent.guests.lxc_network import interfaces
@@ -50,8 +51,6 @@ STOP_TIMEOUT_S = 15.0
 # The monitor has this long to take down the network and cgroups of a container that is gone, before it is killed too.
 MONITOR_TIMEOUT_S = 5.0
 FREEZE_TIMEOUT_S = 10.0
-# What an lxc-start that was killed half-way has left becomes a container by then, and can be seen.
-STRAGGLER_S = 2.0
 _POLL_S = 0.05
 _SWEEPS_MAX = 40
 
@@ -86,9 +85,8 @@ class LxcDriver:
                     f"container {guest.vmid} cannot be prepared: {error}", remedy="see whether its volumes can be read"
                 ) from error
             await permit.ask()
-            permit.check()
             try:
-                await self._start_program(guest.vmid)
+                await self._start_program(guest.vmid, permit)
             except BaseException:
                 # Half a container must not stay, nor go on starting on its own when the caller has given up.
                 await asyncio.shield(self._end(guest.vmid))
@@ -137,21 +135,12 @@ class LxcDriver:
         await asyncio.to_thread(lxc_cgroups.thaw, lxc_cgroups.read_layout(), container_cgroup(vmid))
 
     async def end_late_start(self, vmid: Vmid) -> None:
-        """After an agent that died in `start`: waits for its lxc-start and ends what that has made. A container that is up is
-        left alone, since everybody sees it. Raises Timeout while something of it does not die; then ask again."""
+        """After an agent that died in `start`: ends its lxc-start and what that has made. A container that is up is left alone,
+        since everybody sees it. Raises Timeout while something of it does not die; then ask again."""
         async with self._locks[vmid]:
-            if not await asyncio.to_thread(self._starters, vmid):
-                return
-            log.warning("guest %d: a start by an earlier agent is under way, and ended when it is through", vmid)
-            deadline = time.monotonic() + START_TIMEOUT_S
-            while await asyncio.to_thread(self._starters, vmid):
-                if time.monotonic() >= deadline:
-                    # Killed, it may leave a daemon that nobody has seen yet.
-                    await self._end(vmid)
-                    await asyncio.sleep(STRAGGLER_S)
-                    break
-                await asyncio.sleep(_POLL_S)
-            await self._end(vmid)
+            if await asyncio.to_thread(lxc_cgroups.pids, lxc_cgroups.read_layout(), start_cgroup(vmid)):
+                log.warning("guest %d: ending a start by an earlier agent", vmid)
+                await self._end(vmid)
 
     async def observe(self, vmid: Vmid) -> Observed:
         return await asyncio.to_thread(self._observe, vmid)
@@ -260,16 +249,19 @@ class LxcDriver:
             console_directory=self._console_directory,
         )
 
-    async def _start_program(self, vmid: Vmid) -> None:
-        command = [*self._start_command(vmid), "--daemon"]
+    async def _start_program(self, vmid: Vmid, permit: Permit) -> None:
+        async def admit(pid: int) -> None:
+            try:
+                await asyncio.to_thread(lxc_cgroups.enter, lxc_cgroups.read_layout(), start_cgroup(vmid), pid)
+            except OSError as error:
+                raise CommandFailed(f"it cannot have the cgroup {start_cgroup(vmid)}: {error}") from error
+            # In this order: a lease that runs out after the check finds the start, wherever that hangs, and ends it.
+            permit.check()
+
+        command = ["lxc-start", "--name", str(vmid), "--lxcpath", str(self._lxc_path), "--daemon"]
         command += ["--logfile", str(self._log_path(vmid)), "--logpriority", "WARN"]
-        starting = asyncio.ensure_future(run(command, timeout_s=START_TIMEOUT_S))
         try:
-            # Killed half-way it would leave a daemon that nobody has seen yet, and that goes on starting.
-            await asyncio.shield(starting)
-        except asyncio.CancelledError:
-            await asyncio.wait([starting])
-            raise
+            await run(command, timeout_s=START_TIMEOUT_S, admit=admit)
         except (CommandFailed, Timeout) as error:
             said = await asyncio.to_thread(self._logged_error, vmid)
             raise type(error)(
@@ -294,24 +286,13 @@ class LxcDriver:
 
     def _kill(self, vmid: Vmid, *, with_monitor: bool) -> bool:
         """True when something was still there."""
-        found = set()
-        for pid in self._starters(vmid):
-            found.add(pid)
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGKILL)
         layout = lxc_cgroups.read_layout()
+        # First, since the monitor moves on from there: it would be missed in both places otherwise.
+        found = lxc_cgroups.kill(layout, start_cgroup(vmid))
         found |= lxc_cgroups.kill(layout, container_cgroup(vmid))
         for name in (monitor_cgroup(vmid), monitor_end_cgroup(vmid)):
             found |= lxc_cgroups.kill(layout, name) if with_monitor else lxc_cgroups.pids(layout, name)
         return bool(found)
-
-    def _starters(self, vmid: Vmid) -> list[int]:
-        """Our lxc-start for this container, before it has become a monitor in a cgroup of its own."""
-        words = "\0".join(self._start_command(vmid)).encode() + b"\0"
-        return [pid for pid in lxc_cgroups.all_pids() if lxc_cgroups.command_line(pid).startswith(words)]
-
-    def _start_command(self, vmid: Vmid) -> list[str]:
-        return ["lxc-start", "--name", str(vmid), "--lxcpath", str(self._lxc_path)]
 
     def _send_halt(self, vmid: Vmid, init: int) -> None:
         """The signal of the container's config; without one, what liblxc would choose, but it does not know busybox."""
@@ -375,7 +356,7 @@ class LxcDriver:
         return {pid for name in _cgroups(vmid) for pid in lxc_cgroups.pids(layout, name)}
 
     def _is_there(self, vmid: Vmid) -> bool:
-        """Runs, or its monitor still cleans up: in either case the volumes are in use."""
+        """Starts, runs, or its monitor still cleans up: in each case the volumes are in use."""
         return bool(self._pids(vmid))
 
     async def _sweep_up(self, vmid: Vmid) -> None:
@@ -430,7 +411,7 @@ class LxcDriver:
 
 
 def _cgroups(vmid: Vmid) -> tuple[str, ...]:
-    return container_cgroup(vmid), monitor_cgroup(vmid), monitor_end_cgroup(vmid)
+    return start_cgroup(vmid), container_cgroup(vmid), monitor_cgroup(vmid), monitor_end_cgroup(vmid)
 
 
 def _tail(path: Path, count: int) -> bytes:

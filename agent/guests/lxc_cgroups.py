@@ -84,6 +84,15 @@ def pids(layout: Layout, name: str) -> set[int]:
     return found - {0}
 
 
+def enter(layout: Layout, name: str, pid: int) -> None:
+    """Move a process into this top-level cgroup, made if need be. One hierarchy is enough to find it by. Raises OSError."""
+    root = layout.v1.get("freezer") or layout.v2
+    if root is None:
+        raise FileNotFoundError("neither cgroup2 nor the freezer of version 1 is mounted")
+    (root / name).mkdir(exist_ok=True)
+    (root / name / "cgroup.procs").write_text(str(pid))
+
+
 def kill(layout: Layout, name: str) -> set[int]:
     """SIGKILL to all that are in it now, even when frozen; the pids that were there. Call again until none are left."""
     found = pids(layout, name)
@@ -218,18 +227,6 @@ def blocks_signal(pid: int, number: int, proc: Path = PROC) -> bool:
         if line.startswith("SigBlk:"):
             return bool(int(line.split()[1], 16) >> (number - 1) & 1)
     return False
-
-
-def all_pids(proc: Path = PROC) -> list[int]:
-    return [int(path.name) for path in proc.iterdir() if path.name.isdigit()]
-
-
-def command_line(pid: int, proc: Path = PROC) -> bytes:
-    """Words that each end with a NUL; empty for a kernel thread and for a process that is gone."""
-    try:
-        return (proc / str(pid) / "cmdline").read_bytes()
-    except OSError:
-        return b""
 
 
 def program(pid: int, proc: Path = PROC) -> str:

@@ -92,6 +92,11 @@ def container_cgroup(vmid: Vmid) -> str:
     return f"kvorum-ct-{vmid}"
 
 
+def start_cgroup(vmid: Vmid) -> str:
+    """Where lxc-start and its pre-start hooks run: these mount the images before liblxc has made any cgroup."""
+    return f"kvorum-lxc-{vmid}-start"
+
+
 def monitor_cgroup(vmid: Vmid) -> str:
     """Where liblxc's own process for this container lives. No prefix of container_cgroup: it is no part of the guest."""
     return f"kvorum-lxc-{vmid}"

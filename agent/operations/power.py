@@ -3,6 +3,7 @@
 A guest starts only where the majority says it belongs, and under HA only while the node's lease is live and the keeper
 guards it: then a node that is cut off ends its guests before anybody else may start them. Both are looked at three times: when
 the start begins, when nothing is left but the hypervisor's part, and when that is done, for each of these may take long.
+The driver looks at the lease once more, between the guest's process and its first instruction.
 """
 
 import asyncio

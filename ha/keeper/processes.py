@@ -2,9 +2,9 @@
 
 libvirt and liblxc are not asked: they may hang, and the keeper must not. A virtual machine is QEMU with the argument
 `-uuid <uuid>` or `guest=kvorum-<vmid>`; a container is everything in a cgroup `kvorum-ct-<vmid>`, and its monitor in
-`kvorum-lxc-<vmid>`, which has its images mounted until it ends. A process counts as gone when it is reaped or a zombie without
-threads: before that its last writes may still be on their way to a disk, whoever has killed it. By then QEMU has no arguments any
-more, and only the cgroup that libvirt made for it tells whose it is.
+`kvorum-lxc-<vmid>` (at first `-start`, at last `-end`), which has its images mounted until it ends. A process counts as gone
+when it is reaped or a zombie without threads: before that its last writes may still be on their way to a disk, whoever has
+killed it. By then QEMU has no arguments any more, and only the cgroup that libvirt made for it tells whose it is.
 """
 
 import errno
@@ -21,7 +21,7 @@ from pathlib import Path
 PROC = Path("/proc")
 # What /proc says of a process that is no more, or is none of ours.
 _ENDED = (FileNotFoundError, ProcessLookupError, PermissionError)
-_CGROUP = re.compile(r"/kvorum-(?:ct|lxc)-([1-9][0-9]*)(?:-(?:[0-9]+|end))*(?:/|$)", re.MULTILINE)
+_CGROUP = re.compile(r"/kvorum-(?:ct|lxc)-([1-9][0-9]*)(?:-(?:[0-9]+|start|end))*(?:/|$)", re.MULTILINE)
 # As systemd writes it, `machine-qemu\x2d3\x2dkvorum\x2d100.scope`, or without systemd `qemu-3-kvorum-100.libvirt-qemu`.
 _MACHINE = re.compile(
     r"/(?:machine-)?qemu(?:-|\\x2d)[0-9]+(?:-|\\x2d)kvorum(?:-|\\x2d)([1-9][0-9]*)\.(?:scope|libvirt-qemu)(?:[/ ]|$)",

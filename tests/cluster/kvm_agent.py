@@ -17,7 +17,7 @@ from agent.guests.kvm import KvmDriver
 from agent.migration import live, ports, relays, tunnel
 from agent.migration.streams import ByteStream, SocketStream
 from kvorum.config.guest import GuestConfig
-from kvorum.errors import KvorumError
+from kvorum.errors import Fenced, KvorumError
 from kvorum.ids import NodeName, NodeUid, Vmid
 from kvorum.node import Pki
 
@@ -28,8 +28,13 @@ async def _always() -> None:
     pass
 
 
+def _check() -> None:
+    if Path("/run/lease-is-over").exists():
+        raise Fenced("the lease ran out")
+
+
 # Whether a guest may start is not the driver's to say.
-ALWAYS = Permit(_always, lambda: None)
+PERMIT = Permit(_always, _check)
 
 
 def told(observed: Observed) -> dict[str, Any]:
@@ -49,7 +54,7 @@ class Agent:
         match method:
             case "start":
                 volumes = tuple(Volume(key, Path(path), kind) for key, path, kind in given["volumes"])
-                await driver.start(Guest(vmid, GuestConfig.parse(given["config"]), volumes, NodeName("n1"), 1), ALWAYS)
+                await driver.start(Guest(vmid, GuestConfig.parse(given["config"]), volumes, NodeName("n1"), 1), PERMIT)
             case "shutdown":
                 await driver.shutdown(vmid, timeout_s=given["timeout_s"])
             case "stop" | "pause" | "resume" | "forget" | "end_late_start":

@@ -19,6 +19,7 @@ from agent.guests.driver import Guest, Observed, Permit, Volume
 from agent.guests.lxc import LxcDriver
 from agent.guests.template import unpack_template
 from agent.processes import run
+from ha.keeper.processes import Guarded, Guests
 from kvorum.config.guest import GuestConfig
 from kvorum.errors import KvorumError
 from kvorum.ids import NodeName, Vmid
@@ -48,6 +49,13 @@ def told(observed: Observed) -> dict[str, Any]:
     return {"state": observed.state.value, "pid": observed.pid, "uptime_s": observed.uptime_s}
 
 
+def end_as_the_keeper(vmid: int) -> None:
+    guests = Guests()
+    guests.guard([Guarded(f"ct:{vmid}")])
+    while guests.is_any_left():
+        guests.kill()
+
+
 async def answer(method: str, vmid: int, arguments: dict[str, Any]) -> Any:
     match method:
         case "unpack":
@@ -70,6 +78,8 @@ async def answer(method: str, vmid: int, arguments: dict[str, Any]) -> Any:
             BEGUN.append(asyncio.ensure_future(DRIVER.start(guest_of(vmid, arguments["config"], {}), ALWAYS)))
         case "end_late_start":
             await DRIVER.end_late_start(Vmid(vmid))
+        case "end_as_the_keeper":
+            end_as_the_keeper(vmid)
         case "observe":
             return told(await DRIVER.observe(Vmid(vmid)))
         case "observe_all":

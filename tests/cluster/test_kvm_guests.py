@@ -125,10 +125,9 @@ async def test_a_guest_does_not_notice_that_libvirtd_was_killed(node: KvmNode) -
     assert await node.state() == "stopped"
 
 
-async def test_a_start_that_hangs_when_its_agent_dies_is_over_for_the_next_only_when_nothing_can_come_up(
-    node: KvmNode,
-) -> None:
-    await node.call("end_late_start")  # of a guest that libvirt does not know: at once
+@pytest.fixture
+async def hangs(node: KvmNode) -> AsyncIterator[Path]:
+    """A file that a start makes inside of libvirt, before there is a QEMU, and whose removal it waits for."""
     hook = Path(node.node.path("/etc/libvirt/hooks/qemu"))
     hook.parent.mkdir(parents=True, exist_ok=True)
     hook.write_text(
@@ -139,20 +138,60 @@ async def test_a_start_that_hangs_when_its_agent_dies_is_over_for_the_next_only_
         await asyncio.to_thread(node.node.stop_unit, "libvirtd")
         await asyncio.to_thread(node.node.start_unit, "libvirtd")
         await until_answer(node)
-        node.send("start", vmid=100, config=CONFIG, volumes=[["scsi0", str(DISK), "raw"]])
-        hangs = Path(node.node.path("/run/hangs"))
-        await until(lambda: asyncio.to_thread(hangs.exists))
-        await node.kill()
-        await node.open()
-        ended = asyncio.ensure_future(_ended(node))
-        await asyncio.sleep(3.0)
-        assert not ended.done(), "the start goes on in libvirt"
-        hangs.unlink()
-        await ended
+        yield Path(node.node.path("/run/hangs"))
     finally:
         hook.unlink()
+
+
+async def test_a_start_that_outlives_its_lease_in_libvirt_runs_nothing_of_the_guest(node: KvmNode, hangs: Path) -> None:
+    starting = asyncio.ensure_future(node.start(DISK))
+    await until(lambda: asyncio.to_thread(hangs.exists))
+    Path(node.node.path("/run/lease-is-over")).touch()
+    hangs.unlink()
+    with pytest.raises(Failed, match="the lease ran out"):
+        await starting
+    await until_event(node, [100, "stopped"])
+    assert [100, "resumed"] not in await node.call("events")
+    assert await node.call("observe_all") == {}
+
+
+async def test_a_start_that_hangs_when_its_agent_dies_is_over_for_the_next_only_when_nothing_can_come_up(
+    node: KvmNode, hangs: Path
+) -> None:
+    await node.call("end_late_start")  # of a guest that libvirt does not know: at once
+    await _replace_agent_in_a_start(node, hangs)
+    ended = asyncio.ensure_future(_ended(node))
+    await asyncio.sleep(3.0)
+    assert not ended.done(), "the start goes on in libvirt"
+    hangs.unlink()
+    await ended
     await asyncio.sleep(3.0)
     assert await node.call("observe_all") == {}
+
+
+async def test_what_comes_up_without_its_agent_stands_still_until_the_next_ends_it(node: KvmNode, hangs: Path) -> None:
+    await _replace_agent_in_a_start(node, hangs)
+    await node.call("observe", vmid=101)  # connected, so that no event is missed
+    hangs.unlink()
+    await until_event(node, [100, "started"])
+    assert await node.state() == "paused"
+    await _ended(node)
+    assert await node.call("observe_all") == {}
+
+
+async def test_a_guest_that_has_run_is_no_late_start_though_somebody_paused_it(node: KvmNode) -> None:
+    await node.start(DISK)
+    await node.call("end_late_start")
+    await node.call("pause")
+    await node.call("end_late_start")
+    assert await node.state() == "paused"
+
+
+async def _replace_agent_in_a_start(node: KvmNode, hangs: Path) -> None:
+    node.send("start", vmid=100, config=CONFIG, volumes=[["scsi0", str(DISK), "raw"]])
+    await until(lambda: asyncio.to_thread(hangs.exists))
+    await node.kill()
+    await node.open()
 
 
 async def _ended(node: KvmNode) -> None:

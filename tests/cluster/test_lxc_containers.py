@@ -367,6 +367,28 @@ def test_a_start_that_its_agents_death_cut_off_comes_to_nothing_once_the_next_ag
     nothing_runs(host, vmid)
 
 
+def test_a_container_that_is_up_already_is_no_late_start(host: Host, vmid: int) -> None:
+    host.agent.call("start", vmid, config=CONFIG)
+    host.agent.call("end_late_start", vmid)
+    assert host.agent.call("observe", vmid)["pid"] is not None
+
+
+def test_the_keeper_ends_a_start_that_hangs_where_images_are_mounted(host: Host, vmid: int) -> None:
+    """Unseen, it would mount them when the storage is back, and the container runs on another node."""
+    hangs, mounted, hook = (host.directory / f"{name}-{vmid}" for name in ("hangs", "mounted", "hook"))
+    hook.write_text(f"#!/bin/sh\ntouch {hangs}\nwhile [ -e {hangs} ]; do sleep 0.05; done\ntouch {mounted}\n")
+    hook.chmod(0o755)
+    host.agent.call("begin_start", vmid, config=f"{CONFIG}lxc.hook.pre-start: {hook}\n")
+    wait_until(hangs.exists, 10)
+    # The keeper has to do without the agent.
+    host.replace_agent()
+    host.agent.call("end_as_the_keeper", vmid)
+    hangs.unlink()
+    time.sleep(1.0)
+    assert not mounted.exists()
+    assert host.agent.call("observe", vmid)["state"] == "stopped"
+
+
 def nothing_runs(host: Host, vmid: int) -> None:
     assert host.agent.call("observe", vmid)["state"] == "stopped"
     assert not [

@@ -43,6 +43,7 @@ def _line(*arguments: str) -> bytes:
         pytest.param(_line("sh"), "0::/lxc/kvorum-ct-101-1/user\n", "ct:101", id="container after a name clash"),
         pytest.param(_line("sh"), "1:cpu:/x\n0::/kvorum-ct-101\n", "ct:101", id="one of several hierarchies"),
         pytest.param(_line("lxc-start"), "0::/kvorum-lxc-101\n", "ct:101", id="a container's monitor"),
+        pytest.param(_line("mount"), "0::/kvorum-lxc-101-start\n", "ct:101", id="a hook before there is a monitor"),
         pytest.param(_line("lxc-start"), "0::/kvorum-lxc-101-end-1\n", "ct:101", id="a monitor's last moment"),
         pytest.param(_line("sh"), "0::/kvorum-ct-1010\n", "", id="a longer container number"),
         pytest.param(_line("sh"), "0::/kvorum-ct-104\n", "", id="a container that is not guarded"),

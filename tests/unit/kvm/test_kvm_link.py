@@ -204,12 +204,6 @@ async def test_what_libvirt_cannot_say_for_certain_is_asked_again(
         await LateStart(monkeypatch, error).driver.end_late_start(Vmid(100))
 
 
-async def test_a_guest_that_is_up_already_is_no_late_start(monkeypatch: pytest.MonkeyPatch) -> None:
-    late = LateStart(monkeypatch, pids=(7,))
-    await late.driver.end_late_start(Vmid(100))
-    assert late.killed == []
-
-
 async def test_a_process_that_libvirt_has_forgotten_is_killed(monkeypatch: pytest.MonkeyPatch) -> None:
     late = LateStart(monkeypatch, NotFound("guest 100: does not run here"), pids=(0, 8))
     await late.driver.end_late_start(Vmid(100))

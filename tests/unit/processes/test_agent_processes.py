@@ -115,3 +115,25 @@ def test_the_last_line_that_says_anything_is_found() -> None:
     assert last_line(b"one\n two \n\n \n") == "two"
     assert last_line(b"") == ""
     assert last_line(b"\xff") == "�"
+
+
+async def test_a_program_that_is_admitted_gets_its_words_as_they_are_and_is_a_child_of_who_was_admitted() -> None:
+    admitted: list[int] = []
+
+    async def admit(pid: int) -> None:
+        admitted.append(pid)
+
+    done = await run(["sh", "-c", 'printf "%s|" $PPID "$@"', "sh", "a 'b", "", "$c\n"], timeout_s=30, admit=admit)
+    assert done.text == f"{admitted[0]}|a 'b||$c\n|"
+    with pytest.raises(CommandFailed, match="sh: no way"):
+        await run(["sh", "-c", "echo no way >&2; exit 1"], timeout_s=30, admit=admit)
+
+
+async def test_a_program_that_is_not_admitted_never_begins(tmp_path: Path) -> None:
+    async def refuse(_pid: int) -> None:
+        await asyncio.sleep(0.2)
+        raise PermissionError
+
+    with pytest.raises(PermissionError):
+        await run(["touch", tmp_path / "begun"], timeout_s=30, admit=refuse)
+    assert not (tmp_path / "begun").exists()
