@@ -148,7 +148,7 @@ def _renamed(found: tuple[Situation, list[Rule]], names: dict[NodeName, NodeName
     situation, rules = found
     nodes = {names[name]: node for name, node in situation.nodes.items()}
     placed = {
-        sid: replace(one, node=names[NodeName(one.node)], target=names[NodeName(one.target)] if one.target else "")
+        sid: Placed(names[NodeName(one.node)], names[NodeName(one.target)] if one.target else "", one.is_active)
         for sid, one in situation.placed.items()
     }
     new_rules = [
