@@ -26,6 +26,9 @@ def test_a_process_that_carries_the_labs_mark_is_a_leftover(tmp_path: Path) -> N
     assert find(layout) == []
     process = subprocess.Popen(["sleep", "1000"], env={"KVORUM_LAB": layout.name})
     try:
+        # Popen returns in the middle of execve, perhaps before the kernel has laid out the environment.
+        while b"KVORUM_LAB" not in Path(f"/proc/{process.pid}/environ").read_bytes():
+            assert process.poll() is None
         assert [(one.kind, one.what.split()[0]) for one in find(layout)] == [(Kind.process, str(process.pid))]
     finally:
         process.kill()
