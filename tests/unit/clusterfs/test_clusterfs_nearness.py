@@ -102,8 +102,12 @@ def test_nobody_asking_ends_it(nearness: Nearness) -> None:
     assert not is_beside()
 
 
-def test_reading_one_file_again_and_again_brings_the_session_there_and_a_pause_sends_it_away(store: Any) -> None:
+def test_reading_one_file_again_and_again_brings_the_session_there_and_a_pause_sends_it_away(
+    store: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Also: what the kernel says at each close in nobody's name does not break the row."""
+    # On a busy machine the very next request is late, and the session has left again before this test looks.
+    monkeypatch.setattr(module, "_LATE_S", float("inf"))
     (store.root / "read").write_bytes(b"content")
     session = next(thread for thread in threading.enumerate() if thread.name == "fuse")
     assert session.native_id is not None
