@@ -72,10 +72,10 @@ def added_strain(use: Using, capacity: Use, guest: Use) -> float:
     """By how much the guest raises it. Grows with the guest and with what is there already; 0 where no capacity is known."""
     # (a + b)^2 - a^2, without the cancellation; and without `_share`, since it is asked of each node for each guest.
     added = 0.0
-    if (whole := capacity.cores) > 0.0:
+    if (whole := capacity.cores) > 0.0 and guest.cores >= 0.0:
         share = (guest.cores or whole) / whole
         added += share * (2 * (use.cores / whole if use.cores > 0.0 else 0.0) + share)
-    if (whole := capacity.memory_bytes) > 0.0:
+    if (whole := capacity.memory_bytes) > 0.0 and guest.memory_bytes > 0.0:
         share = guest.memory_bytes / whole
         added += MEMORY_WEIGHT * share * (2 * (use.memory_bytes / whole if use.memory_bytes > 0.0 else 0.0) + share)
     return added
