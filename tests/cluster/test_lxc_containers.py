@@ -351,11 +351,12 @@ def test_what_cannot_start_is_said_before_liblxc_is_asked(
     assert message in caught.value.args[1]
 
 
+@pytest.mark.parametrize("hangs_s", [1, 3600])
 def test_a_start_that_its_agents_death_cut_off_comes_to_nothing_once_the_next_agent_says_so(
-    host: Host, vmid: int
+    host: Host, vmid: int, hangs_s: int
 ) -> None:
     begun, hook = host.directory / f"begun-{vmid}", host.directory / f"hook-{vmid}"
-    hook.write_text(f"#!/bin/sh\ntouch {begun}\nsleep 1\n")
+    hook.write_text(f"#!/bin/sh\ntouch {begun}\nsleep {hangs_s}\n")
     hook.chmod(0o755)
     host.agent.call("end_late_start", vmid)  # of one that nobody starts: at once
     host.agent.call("begin_start", vmid, config=f"{CONFIG}lxc.hook.pre-start: {hook}\n")

@@ -8,19 +8,22 @@ from agent.guests import lxc
 from agent.guests.driver import STOPPED, Guest, Observed, Permit, RunState
 from agent.guests.lxc import LxcDriver
 from kvorum.config import GuestConfig
-from kvorum.errors import Fenced
+from kvorum.errors import Fenced, Refused
 from kvorum.ids import NodeName, Vmid
 
 GUEST = Guest(Vmid(101), GuestConfig.parse("memory: 64\n"), (), NodeName("n1"), 1)
 
 
-async def test_the_lease_is_looked_at_last_when_the_keeper_can_find_the_start(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("refusal", [Refused, Fenced])
+async def test_the_majority_is_asked_first_and_the_lease_when_the_keeper_can_find_the_start(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, refusal: type[Exception]
 ) -> None:
     driver, told = LxcDriver(lxc_path=tmp_path, log_directory=tmp_path), []
 
     async def ask() -> None:
         told.append("ask")
+        if refusal is Refused:
+            raise Refused("it is on n2")
 
     def check() -> None:
         told.append("check")
@@ -32,9 +35,10 @@ async def test_the_lease_is_looked_at_last_when_the_keeper_can_find_the_start(
     monkeypatch.setattr(driver, "_prepare", lambda _guest: told.append("prepare"))
     monkeypatch.setattr(driver, "_end", end)
     monkeypatch.setattr(lxc.lxc_cgroups, "enter", lambda _layout, name, _pid: told.append(name))
-    with pytest.raises(Fenced):
+    with pytest.raises(refusal):
         await driver.start(GUEST, Permit(ask, check))
-    assert told == ["prepare", "ask", "kvorum-lxc-101-start", "check", "end"]
+    steps = ["prepare", "ask", "kvorum-lxc-101-start", "check", "end"]
+    assert told == (steps[:2] if refusal is Refused else steps)
 
 
 async def test_a_container_whose_monitor_still_unmounts_its_images_is_not_stopped_yet(
