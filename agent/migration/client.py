@@ -390,7 +390,7 @@ class LibvirtCarrier:
                 last_s = time.monotonic()
                 progress(now.fraction, now.phase)
 
-        wish = libvirt_job.JobOptions(
+        options = libvirt_job.JobOptions(
             copied=[names[key] for key in copied],
             shared=[names[key] for key in shared if key in names],
             paths={names[key]: path for key, path in paths.items()},
@@ -402,5 +402,5 @@ class LibvirtCarrier:
             is_paused=is_paused,
         )
         await libvirt_job.migrate(
-            self._link, file.vmid, self._destination, wish, on_progress=report, exiting=self._exiting
+            self._link, file.vmid, self._destination, options, on_progress=report, exiting=self._exiting
         )

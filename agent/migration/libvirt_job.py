@@ -112,7 +112,7 @@ async def migrate(
     link: LibvirtConnection,
     vmid: Vmid,
     destination: Destination,
-    wish: JobOptions,
+    options: JobOptions,
     *,
     on_progress: Callable[[Progress], None] = lambda progress: None,
     exiting: "list[asyncio.Future[Any]] | None" = None,
@@ -129,28 +129,28 @@ async def migrate(
     xml, was_running, memory_bytes = await link.call(
         lambda c: _inspect_domain(c, vmid), subject=f"guest {vmid}", is_idempotent=True
     )
-    flags, parameters = _flags(xml, wish), _parameters(xml, destination, wish)
+    flags, parameters = _flags(xml, options), _parameters(xml, destination, options)
     uri = tunnel.destination_uri(destination.tunnel)
     loop = asyncio.get_running_loop()
     started = loop.time()
-    watcher = _Watcher(link, vmid, memory_bytes, on_progress, wish.downtime_ms)
+    watcher = _Watcher(link, vmid, memory_bytes, on_progress, options.downtime_ms)
     log_path = domain_log.log_path(vmid)
     position = domain_log.end_position(log_path)
 
     def perform(connection: Connection) -> None:
         domain = _lookup(connection, vmid)
-        domain.migrateSetMaxDowntime(downtime_limit_ms(wish.downtime_ms, 0))
+        domain.migrateSetMaxDowntime(downtime_limit_ms(options.downtime_ms, 0))
         domain.migrateToURI3(uri, parameters, flags)
 
     copying = asyncio.ensure_future(
-        link.call(perform, subject=f"guest {vmid}: migration", timeout_s=wish.timeout_s + SETTLE_S, is_long=True)
+        link.call(perform, subject=f"guest {vmid}: migration", timeout_s=options.timeout_s + SETTLE_S, is_long=True)
     )
     if exiting is not None:
         exiting.append(copying)
         copying = asyncio.ensure_future(_until_released(copying, log_path, position))
     watching = asyncio.ensure_future(watcher.run())
     try:
-        await _until_done(link, vmid, copying, timeout_s=wish.timeout_s)
+        await _until_done(link, vmid, copying, timeout_s=options.timeout_s)
     except (KvorumError, asyncio.CancelledError) as error:
         log.warning("guest %s: migration to %s failed: %s", vmid, destination.address, str(error) or "cancelled")
         if isinstance(error, Unreachable):
@@ -398,43 +398,43 @@ def _inspect_domain(connection: Connection, vmid: Vmid) -> tuple[str, bool, int]
     return xml, domain.state()[0] == libvirt.VIR_DOMAIN_RUNNING, domain.maxMemory() * 1024
 
 
-def _flags(xml: str, wish: JobOptions) -> int:
+def _flags(xml: str, options: JobOptions) -> int:
     flags = libvirt.VIR_MIGRATE_PEER2PEER | libvirt.VIR_MIGRATE_PAUSED
-    if not wish.is_paused:
+    if not options.is_paused:
         flags |= libvirt.VIR_MIGRATE_LIVE | libvirt.VIR_MIGRATE_AUTO_CONVERGE
-    if wish.channels > 1:
+    if options.channels > 1:
         flags |= libvirt.VIR_MIGRATE_PARALLEL
-    if wish.compression:
+    if options.compression:
         flags |= libvirt.VIR_MIGRATE_COMPRESSED
     # Encrypted either way: by QEMU, or by the relays.
-    flags |= libvirt.VIR_MIGRATE_NON_SHARED_DISK if wish.copied else libvirt.VIR_MIGRATE_TLS
-    if is_safe_on_shared(xml, wish.shared):
+    flags |= libvirt.VIR_MIGRATE_NON_SHARED_DISK if options.copied else libvirt.VIR_MIGRATE_TLS
+    if is_safe_on_shared(xml, options.shared):
         flags |= libvirt.VIR_MIGRATE_UNSAFE
     return int(flags)
 
 
-def _parameters(xml: str, destination: Destination, wish: JobOptions) -> dict[str, Any]:
+def _parameters(xml: str, destination: Destination, options: JobOptions) -> dict[str, Any]:
     parameters: dict[str, Any] = {}
-    if wish.copied:
+    if options.copied:
         assert destination.relayed is not None, "disks are copied through relays only"
         parameters[libvirt.VIR_MIGRATE_PARAM_URI] = relays.uri(destination.relayed.memory)
         parameters[libvirt.VIR_MIGRATE_PARAM_DISKS_URI] = relays.uri(destination.relayed.disks)
-        parameters[libvirt.VIR_MIGRATE_PARAM_MIGRATE_DISKS] = list(wish.copied)
+        parameters[libvirt.VIR_MIGRATE_PARAM_MIGRATE_DISKS] = list(options.copied)
     else:
         host = f"[{destination.address}]" if ":" in destination.address else destination.address
         parameters[libvirt.VIR_MIGRATE_PARAM_URI] = f"tcp://{host}:{destination.memory_port}"
         parameters[libvirt.VIR_MIGRATE_PARAM_LISTEN_ADDRESS] = destination.address
         parameters[libvirt.VIR_MIGRATE_PARAM_TLS_DESTINATION] = destination.uid
-    if wish.bandwidth_limit:
-        parameters[libvirt.VIR_MIGRATE_PARAM_BANDWIDTH] = math.ceil(wish.bandwidth_limit / MIB)
-    if wish.channels > 1:
-        parameters[libvirt.VIR_MIGRATE_PARAM_PARALLEL_CONNECTIONS] = wish.channels
-    if wish.compression:
-        parameters[libvirt.VIR_MIGRATE_PARAM_COMPRESSION] = wish.compression
-    if wish.disk_xml:
-        parameters[libvirt.VIR_MIGRATE_PARAM_DEST_XML] = with_volumes(xml, wish.disk_xml)
-    elif wish.paths:
-        parameters[libvirt.VIR_MIGRATE_PARAM_DEST_XML] = with_paths(xml, wish.paths)
+    if options.bandwidth_limit:
+        parameters[libvirt.VIR_MIGRATE_PARAM_BANDWIDTH] = math.ceil(options.bandwidth_limit / MIB)
+    if options.channels > 1:
+        parameters[libvirt.VIR_MIGRATE_PARAM_PARALLEL_CONNECTIONS] = options.channels
+    if options.compression:
+        parameters[libvirt.VIR_MIGRATE_PARAM_COMPRESSION] = options.compression
+    if options.disk_xml:
+        parameters[libvirt.VIR_MIGRATE_PARAM_DEST_XML] = with_volumes(xml, options.disk_xml)
+    elif options.paths:
+        parameters[libvirt.VIR_MIGRATE_PARAM_DEST_XML] = with_paths(xml, options.paths)
     return parameters
 
 

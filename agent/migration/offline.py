@@ -43,18 +43,18 @@ PENDING_SHUTDOWN_S = 20.0
 
 
 async def move_stopped(
-    desk: SourceContext,
+    context: SourceContext,
     handle: TaskHandle,
     file: GuestFile,
     plan: MigrationPlan,
-    wish: MigrationSpec,
+    spec: MigrationSpec,
     *,
     replica: ReplicatedMove | None = None,
 ) -> None:
     """Move the guest and leave it stopped. The caller holds its queue slot, which keeps recovery away."""
-    target, host = desk.target(wish.target), desk.host
-    offers, prepared, departure = await prepare_target(desk, handle, file, plan, wish)
-    require_support(wish, offers, prepared)
+    target, host = context.target(spec.target), context.host
+    offers, prepared, departure = await prepare_target(context, handle, file, plan, spec)
+    require_support(spec, offers, prepared)
     is_restart, is_stopping = plan.mode is MigrationMode.restart, False
     if is_restart:
         starter = None if await host.is_ha_managed(file) else target
@@ -65,27 +65,27 @@ async def move_stopped(
 
         handle.undo(start_again)
     if offers:
-        desk.records.save(departure)
-        handle.undo(lambda: _undo_copy(desk, departure))
-    senders = [volume_sender(desk, handle, file, offer, wish=wish, prepared=prepared) for offer in offers]
+        context.records.save(departure)
+        handle.undo(lambda: _undo_copy(context, departure))
+    senders = [volume_sender(context, handle, file, offer, spec=spec, prepared=prepared) for offer in offers]
     if is_restart:
         senders = await _precopy(file, senders)
-        handle.leave(reboot_continuation(file, await host.observe(file), timeout_s=wish.shutdown_timeout_s))
+        handle.leave(reboot_continuation(file, await host.observe(file), timeout_s=spec.shutdown_timeout_s))
         await run_hook(host, handle, file, "pre-stop")
         handle.progress(0.8, "shutdown")
         is_stopping = True
-        await host.drivers[file.kind].shutdown(file.vmid, timeout_s=wish.shutdown_timeout_s)
+        await host.drivers[file.kind].shutdown(file.vmid, timeout_s=spec.shutdown_timeout_s)
         await run_hook(host, handle, file, "post-stop")
     for sender in senders:
         await sender.finish()
     if replica is not None:
         await replica.send_final()
-    handle.progress(0.9, f"move {file.path} to {wish.target}")
-    await move_config(desk, file, wish.target, migration_id=prepared.migration_id)
+    handle.progress(0.9, f"move {file.path} to {spec.target}")
+    await move_config(context, file, spec.target, migration_id=prepared.migration_id)
     handle.commit()
     if offers:
-        await finish_on_target(desk, handle, departure, target)
-        await clean_up_source(desk, departure, log_line=handle.log)
+        await finish_on_target(context, handle, departure, target)
+        await clean_up_source(context, departure, log_line=handle.log)
         return
     try:
         await unlock(host, await host.inventory.find_current(file.vmid))
@@ -103,30 +103,30 @@ async def _precopy(file: GuestFile, senders: list[VolumeSender]) -> list[VolumeS
     return [sender for sender in senders if sender.offer.volid in used]
 
 
-async def _undo_copy(desk: SourceContext, departure: OutgoingMigration) -> None:
-    async with desk.host.queue.turn(Vmid(departure.vmid), "migration rollback"):
-        await settle_offline(desk, departure)
+async def _undo_copy(context: SourceContext, departure: OutgoingMigration) -> None:
+    async with context.host.queue.turn(Vmid(departure.vmid), "migration rollback"):
+        await settle_offline(context, departure)
 
 
-async def settle_offline(desk: SourceContext, departure: OutgoingMigration) -> None:
+async def settle_offline(context: SourceContext, departure: OutgoingMigration) -> None:
     """Roll an interrupted copy back or forward, according to who owns the config. Needs the guest's queue slot."""
-    if departure not in desk.records.departures():
+    if departure not in context.records.departures():
         return
-    host, vmid, target = desk.host, Vmid(departure.vmid), desk.target(NodeName(departure.target))
+    host, vmid, target = context.host, Vmid(departure.vmid), context.target(NodeName(departure.target))
     with contextlib.suppress(NotFound):
         if (file := await host.inventory.find_current(vmid)).node == host.node():
             # Unlocking changes the version, so a move that is still in flight fails.
             await unlock(host, file)
     with contextlib.suppress(NotFound):
         if (await host.inventory.find_current(vmid)).node == host.node():
-            await roll_back_migration(desk, target, departure)
+            await roll_back_migration(context, target, departure)
             return
     state = await probe_target(target, departure.migration_id)
     if state is CopyState.running:
-        await clean_up_source(desk, departure, log_line=log.info)
+        await clean_up_source(context, departure, log_line=log.info)
     elif state is CopyState.gone:
         log.warning("guest %s left during its migration; keeping its volumes: %s", vmid, departure.copied)
-        desk.records.remove(departure)
+        context.records.remove(departure)
 
 
 async def _start_again(host: OperationContext, handle: TaskHandle, file: GuestFile, target: TargetAgent | None) -> None:

@@ -68,17 +68,17 @@ class MigrationPlan:
 
 
 def plan_migration(
-    file: GuestFile, state: RunState, wish: MigrationSpec, storages: Storages, replicated: Collection[Volid] = ()
+    file: GuestFile, state: RunState, spec: MigrationSpec, storages: Storages, replicated: Collection[Volid] = ()
 ) -> MigrationPlan:
     """Choose the migration mode and the disks to copy. Raises Refused or InvalidInput if the guest cannot move."""
-    if wish.target == file.node:
+    if spec.target == file.node:
         raise InvalidInput(f"guest {file.vmid} is already on {file.node}", field="target_node")
     if state is RunState.paused:
         raise Refused(f"guest {file.vmid} is paused", remedy="resume it first")
-    mode = _mode(file, state, wish)
-    if moved := [volid for volid in replicated if wish.target_storage(volid) != parse_volid(volid)[0]]:
+    mode = _mode(file, state, spec)
+    if moved := [volid for volid in replicated if spec.target_storage(volid) != parse_volid(volid)[0]]:
         raise Refused(
-            f"{moved[0]} is replicated to {wish.target}, so it must stay on its storage",
+            f"{moved[0]} is replicated to {spec.target}, so it must stay on its storage",
             remedy="migrate without mapping that storage, and move the disk afterwards",
         )
     local = {volid: disk for volid, disk in local_volumes(file, storages).items() if volid not in replicated}
@@ -89,9 +89,9 @@ def plan_migration(
         for disk in attached
         if mode is MigrationMode.live and disk.volid in local and not disk.is_cdrom and disk.key not in _STATE_KEYS
     ]
-    if found := _obstacles(file, mode, local, copied, wish):
-        raise Refused(f"cannot migrate guest {file.vmid} to {wish.target}: {'; '.join(found)}")
-    if copied and not wish.with_local_disks:
+    if found := _obstacles(file, mode, local, copied, spec):
+        raise Refused(f"cannot migrate guest {file.vmid} to {spec.target}: {'; '.join(found)}")
+    if copied and not spec.with_local_disks:
         names = ", ".join(f"{disk.key} ({disk.volume})" for disk in copied)
         raise Refused(
             f"guest {file.vmid} has local disks on {file.node}: {names}",
@@ -113,14 +113,14 @@ def local_volumes(file: GuestFile, storages: Storages) -> Mapping[Volid, Disk]:
     return found
 
 
-def _mode(file: GuestFile, state: RunState, wish: MigrationSpec) -> MigrationMode:
+def _mode(file: GuestFile, state: RunState, spec: MigrationSpec) -> MigrationMode:
     if state is RunState.stopped:
         return MigrationMode.offline
     if file.kind is GuestKind.vm:
-        if wish.is_offline_only:
+        if spec.is_offline_only:
             raise Refused(f"VM {file.vmid} is running", remedy="migrate it with online=1, or shut it down first")
         return MigrationMode.live
-    if not wish.restart:
+    if not spec.restart:
         raise Refused(
             f"container {file.vmid} is running and cannot be migrated live",
             remedy="migrate it with --restart, or shut it down first",
@@ -129,13 +129,13 @@ def _mode(file: GuestFile, state: RunState, wish: MigrationSpec) -> MigrationMod
 
 
 def _obstacles(
-    file: GuestFile, mode: MigrationMode, local: Mapping[Volid, Disk], copied: list[Disk], wish: MigrationSpec
+    file: GuestFile, mode: MigrationMode, local: Mapping[Volid, Disk], copied: list[Disk], spec: MigrationSpec
 ) -> list[str]:
     """Return the reasons against a migration that do not depend on the target's resources."""
     # An unreadable line may name a volume, which would be left behind.
     found = [str(error) for error in file.config.errors]
-    checked = preflight(file.kind, file.config, NodeFacts(wish.target), owner=file.node)
-    blocking = ("path",) if wish.is_forced and mode is MigrationMode.offline else ("path", "device")
+    checked = preflight(file.kind, file.config, NodeFacts(spec.target), owner=file.node)
+    blocking = ("path",) if spec.is_forced and mode is MigrationMode.offline else ("path", "device")
     found += [str(one) for one in checked if one.kind in blocking]
     found += [
         f"{disk.key}: {volid} belongs to another guest"

@@ -193,65 +193,65 @@ async def unlock(host: OperationContext, file: GuestFile) -> None:
 
 
 async def move_live(
-    desk: SourceContext,
+    context: SourceContext,
     handle: TaskHandle,
     file: GuestFile,
     plan: MigrationPlan,
     *,
-    wish: MigrationSpec,
+    spec: MigrationSpec,
     settings: MigrationSettings,
     replica: ReplicatedMove | None = None,
 ) -> None:
-    target = desk.target(wish.target)
-    offers, prepared, departure = await prepare_target(desk, handle, file, plan, wish)
-    departure = msgspec.structs.replace(departure, log_position=desk.mover.log_position(file.vmid))
-    desk.busy.add(departure.migration_id)
+    target = context.target(spec.target)
+    offers, prepared, departure = await prepare_target(context, handle, file, plan, spec)
+    departure = msgspec.structs.replace(departure, log_position=context.mover.log_position(file.vmid))
+    context.busy.add(departure.migration_id)
     try:
-        handle.undo(lambda: roll_back_migration(desk, target, departure))
-        require_marks(file.vmid, wish.target, has_marks=prepared.has_marks)
-        require_support(wish, offers, prepared)
-        if wish.network and not prepared.has_volumes:
-            handle.warn(f"{wish.target} runs an older version, so the cluster network is used")
-        desk.records.save(departure)
-        await send_volumes(desk, handle, file, offers, wish=wish, prepared=prepared)
+        handle.undo(lambda: roll_back_migration(context, target, departure))
+        require_marks(file.vmid, spec.target, has_marks=prepared.has_marks)
+        require_support(spec, offers, prepared)
+        if spec.network and not prepared.has_volumes:
+            handle.warn(f"{spec.target} runs an older version, so the cluster network is used")
+        context.records.save(departure)
+        await send_volumes(context, handle, file, offers, spec=spec, prepared=prepared)
         ports = ", ".join(str(port) for port in (prepared.memory_port, prepared.disk_port) if port)
-        handle.log(f"{wish.target} is listening on {prepared.address}, port {ports}")
-        file = await _mark_pending(desk.host, file, departure.migration_id)
-        async with desk.mover.connected(wish.target, prepared) as carrier:
+        handle.log(f"{spec.target} is listening on {prepared.address}, port {ports}")
+        file = await _mark_pending(context.host, file, departure.migration_id)
+        async with context.mover.connected(spec.target, prepared) as carrier:
             await _transfer(
-                desk, carrier, handle, file, plan=plan, settings=settings, prepared=prepared, departure=departure
+                context, carrier, handle, file, plan=plan, settings=settings, prepared=prepared, departure=departure
             )
             if replica is not None:
                 await carrier.wait_for_exit()
-                await _complete_replica(desk, handle, file, departure, replica)
+                await _complete_replica(context, handle, file, departure, replica)
             # Switch over before closing the tunnel, which may fail or be slow.
-            result = await _switch_over(desk, carrier, handle, file, departure)
+            result = await _switch_over(context, carrier, handle, file, departure)
             if (paused_at := carrier.paused_at(file.vmid)) is not None and not result.is_stopped:
                 pause_ms = (time.monotonic() - result.running_s - paused_at) * 1000
                 handle.log(f"the guest was paused for {'' if result.running_s else 'at most '}{pause_ms:.0f} ms")
-            desk.records.save(msgspec.structs.replace(departure, has_left=True))
+            context.records.save(msgspec.structs.replace(departure, has_left=True))
             with contextlib.suppress(KvorumError):
                 # The target committed the move. This node's replica must have it before the task ends.
-                await desk.host.inventory.find_current(file.vmid)
+                await context.host.inventory.find_current(file.vmid)
             await carrier.wait_for_exit()
-        await clean_up_source(desk, departure, log_line=handle.log)
+        await clean_up_source(context, departure, log_line=handle.log)
     finally:
-        desk.busy.discard(departure.migration_id)
+        context.busy.discard(departure.migration_id)
     if result.is_stopped:
-        raise CommandFailed(f"guest {file.vmid} moved to {wish.target} but stopped there", remedy="start it")
-    handle.progress(1.0, f"guest {file.vmid} runs on {wish.target}")
+        raise CommandFailed(f"guest {file.vmid} moved to {spec.target} but stopped there", remedy="start it")
+    handle.progress(1.0, f"guest {file.vmid} runs on {spec.target}")
 
 
 async def _complete_replica(
-    desk: SourceContext, handle: TaskHandle, file: GuestFile, departure: OutgoingMigration, replica: ReplicatedMove
+    context: SourceContext, handle: TaskHandle, file: GuestFile, departure: OutgoingMigration, replica: ReplicatedMove
 ) -> None:
     """Send the last disk changes while the VM is paused on the target. If that fails, boot it here from its disks."""
     try:
         await replica.send_final(departure.migration_id)
     except (KvorumError, OSError) as error:
-        await roll_back_migration(desk, desk.target(NodeName(departure.target)), departure)
-        await unlock(desk.host, file)
-        await start_now(desk.host, handle, await desk.host.own(file.vmid))
+        await roll_back_migration(context, context.target(NodeName(departure.target)), departure)
+        await unlock(context.host, file)
+        await start_now(context.host, handle, await context.host.own(file.vmid))
         raise CommandFailed(
             f"cannot send the last disk changes, so guest {file.vmid} restarts on {file.node}: {error}"
         ) from error
@@ -266,10 +266,10 @@ async def _mark_pending(host: OperationContext, file: GuestFile, migration_id: s
 
 
 async def _switch_over(
-    desk: SourceContext, carrier: TransferSession, handle: TaskHandle, file: GuestFile, departure: OutgoingMigration
+    context: SourceContext, carrier: TransferSession, handle: TaskHandle, file: GuestFile, departure: OutgoingMigration
 ) -> FinishResult:
     """Ask the target to move the config and resume the guest. If it cannot, move the config from this node."""
-    target = desk.target(NodeName(departure.target))
+    target = context.target(NodeName(departure.target))
     try:
         return await target.finish(departure.migration_id, config_version=file.version)
     except NotFound as error:
@@ -280,70 +280,72 @@ async def _switch_over(
     except KvorumError as error:
         log.info("migration %s: the target did not move the config: %s", departure.migration_id, error)
     await carrier.wait_for_exit()
-    await hand_over(desk, handle, file, departure, target)
-    return await finish_on_target(desk, handle, departure, target)
+    await hand_over(context, handle, file, departure, target)
+    return await finish_on_target(context, handle, departure, target)
 
 
 async def prepare_target(
-    desk: SourceContext,
+    context: SourceContext,
     handle: TaskHandle,
     file: GuestFile,
     plan: MigrationPlan,
-    wish: MigrationSpec,
+    spec: MigrationSpec,
 ) -> tuple[list[MigrationDiskSpec], PreparedTarget, OutgoingMigration]:
     """Have the target check the guest and allocate its volumes. Returns them, the response and an unsaved record."""
-    offers = await describe_volumes(file, plan, wish, await desk.host.storages())
-    handle.progress(0.0, f"prepare {wish.target}")
-    xml = await desk.mover.domain_xml(file.vmid) if plan.mode is MigrationMode.live else ""
-    prepared = await desk.target(wish.target).prepare(
-        file.vmid, file.text, offers, xml, kind=file.kind, network=wish.network
+    offers = await describe_volumes(file, plan, spec, await context.host.storages())
+    handle.progress(0.0, f"prepare {spec.target}")
+    xml = await context.mover.domain_xml(file.vmid) if plan.mode is MigrationMode.live else ""
+    prepared = await context.target(spec.target).prepare(
+        file.vmid, file.text, offers, xml, kind=file.kind, network=spec.network
     )
     departure = OutgoingMigration(
         migration_id=prepared.migration_id,
         vmid=file.vmid,
         kind=file.kind,
-        target=wish.target,
+        target=spec.target,
         copied=[offer.volid for offer in offers],
         is_offline=not xml,
     )
     return offers, prepared, departure
 
 
-def require_support(wish: MigrationSpec, offers: Sequence[MigrationDiskSpec], prepared: PreparedTarget) -> None:
+def require_support(spec: MigrationSpec, offers: Sequence[MigrationDiskSpec], prepared: PreparedTarget) -> None:
     """Raise Refused if the target is too old for part of the request, which it has then ignored."""
-    if not prepared.has_volumes and (wish.storage_map or any(offer.is_streamed for offer in offers)):
-        raise Refused(f"{wish.target} runs a version that cannot receive these volumes", remedy="upgrade it first")
+    if not prepared.has_volumes and (spec.storage_map or any(offer.is_streamed for offer in offers)):
+        raise Refused(f"{spec.target} runs a version that cannot receive these volumes", remedy="upgrade it first")
 
 
 async def send_volumes(
-    desk: SourceContext,
+    context: SourceContext,
     handle: TaskHandle,
     file: GuestFile,
     offers: Sequence[MigrationDiskSpec],
     *,
-    wish: MigrationSpec,
+    spec: MigrationSpec,
     prepared: PreparedTarget,
 ) -> None:
     for offer in offers:
         if offer.needs_stream(is_live=bool(prepared.memory_port)):
-            await volume_sender(desk, handle, file, offer, wish=wish, prepared=prepared).finish()
+            await volume_sender(context, handle, file, offer, spec=spec, prepared=prepared).finish()
 
 
 def volume_sender(
-    desk: SourceContext,
+    context: SourceContext,
     handle: TaskHandle,
     file: GuestFile,
     offer: MigrationDiskSpec,
     *,
-    wish: MigrationSpec,
+    spec: MigrationSpec,
     prepared: PreparedTarget,
 ) -> VolumeSender:
-    transmit = partial(desk.target(wish.target).send_volume, prepared.migration_id, offer.volid)
-    return VolumeSender(desk.host, handle, file, offer, prepared.formats[offer.volid], transmit, wish.bandwidth_limit)
+    transmit = partial(context.target(spec.target).send_volume, prepared.migration_id, offer.volid)
+    return VolumeSender(
+        context.host, handle, file, offer, prepared.formats[offer.volid], transmit, spec.bandwidth_limit
+    )
 
 
 async def _transfer(
-    desk: SourceContext,
+    context: SourceContext,
     carrier: TransferSession,
     handle: TaskHandle,
     file: GuestFile,
@@ -354,7 +356,7 @@ async def _transfer(
     departure: OutgoingMigration,
 ) -> None:
     """Transfer the guest, then make the task uncancellable. Raises if the transfer is not known to be complete."""
-    storages = await desk.host.storages()
+    storages = await context.host.storages()
     there = {disk.key: disk for disk in used_disks(GuestConfig.parse(prepared.config), file.kind)}
     paths = {
         disk.key: storages.path(volid)
@@ -372,7 +374,7 @@ async def _transfer(
             progress=lambda fraction, phase: handle.progress(fraction * 0.95, phase),
         )
     except (Unreachable, Timeout) as error:
-        match await _transfer_result(desk, file, desk.target(NodeName(departure.target)), departure):
+        match await _transfer_result(context, file, context.target(NodeName(departure.target)), departure):
             case TransferResult.stays:
                 raise
             case TransferResult.ended:
@@ -398,15 +400,15 @@ class TransferResult(StrEnum):
 
 
 async def _transfer_result(
-    desk: SourceContext, file: GuestFile, target: TargetAgent, departure: OutgoingMigration
+    context: SourceContext, file: GuestFile, target: TargetAgent, departure: OutgoingMigration
 ) -> TransferResult:
     """Determine where the guest is after an ambiguous failure by checking both nodes."""
     try:
-        if (await desk.host.observe(file)).state is not RunState.stopped:
+        if (await context.host.observe(file)).state is not RunState.stopped:
             return TransferResult.stays
     except KvorumError:
         return TransferResult.unknown
-    desk.records.save(msgspec.structs.replace(departure, has_ended=True))
+    context.records.save(msgspec.structs.replace(departure, has_ended=True))
     match await probe_target(target, departure.migration_id):
         case CopyState.paused | CopyState.running:
             return TransferResult.arrived
@@ -429,7 +431,7 @@ async def probe_target(target: TargetAgent, migration_id: str) -> CopyState:
         return CopyState.unknown
 
 
-async def roll_back_migration(desk: SourceContext, target: TargetAgent, departure: OutgoingMigration) -> None:
+async def roll_back_migration(context: SourceContext, target: TargetAgent, departure: OutgoingMigration) -> None:
     """Roll back an incomplete migration: clean up the target and resume the guest here.
 
     An unreachable target keeps a copy that cannot run, and removes it once it sees that the lock is gone.
@@ -439,41 +441,45 @@ async def roll_back_migration(desk: SourceContext, target: TargetAgent, departur
             await target.abort(departure.migration_id)
     except (KvorumError, TimeoutError) as error:
         log.warning("migration %s: cannot abort on the target: %s", departure.migration_id, error)
-    await resume_on_source(desk, Vmid(departure.vmid), GuestKind(departure.kind))
-    desk.records.remove(departure)
+    await resume_on_source(context, Vmid(departure.vmid), GuestKind(departure.kind))
+    context.records.remove(departure)
 
 
-async def resume_on_source(desk: SourceContext, vmid: Vmid, kind: GuestKind) -> None:
+async def resume_on_source(context: SourceContext, vmid: Vmid, kind: GuestKind) -> None:
     """Resume a guest left paused by a failed migration. Raises if this node does not own it or HA forbids it."""
-    if (await desk.host.drivers[kind].observe(vmid)).state is RunState.paused:
-        file = await desk.host.without_mark(await desk.host.own(vmid))
-        await check_lease(desk.host, file)
-        await desk.resume(vmid)
+    if (await context.host.drivers[kind].observe(vmid)).state is RunState.paused:
+        file = await context.host.without_mark(await context.host.own(vmid))
+        await check_lease(context.host, file)
+        await context.resume(vmid)
 
 
 async def hand_over(
-    desk: SourceContext, handle: TaskHandle | None, file: GuestFile, departure: OutgoingMigration, target: TargetAgent
+    context: SourceContext,
+    handle: TaskHandle | None,
+    file: GuestFile,
+    departure: OutgoingMigration,
+    target: TargetAgent,
 ) -> None:
     """Transfer ownership of the config to the target. Raises Refused if another node took over the guest."""
     if handle is not None:
         handle.progress(0.96, f"move {file.path} to {departure.target}")
     try:
-        await move_config(desk, file, NodeName(departure.target), migration_id=departure.migration_id)
+        await move_config(context, file, NodeName(departure.target), migration_id=departure.migration_id)
     except Refused:
         # Another node owns the guest, so destroy both the local copy (if any) and the target's.
-        await desk.host.drivers[file.kind].stop(file.vmid)
+        await context.host.drivers[file.kind].stop(file.vmid)
         with contextlib.suppress(KvorumError):
             await target.abort(departure.migration_id)
-        desk.records.remove(departure)
+        context.records.remove(departure)
         raise
     except BaseException:
-        desk.records.save(msgspec.structs.replace(departure, has_ended=True))
+        context.records.save(msgspec.structs.replace(departure, has_ended=True))
         raise
-    desk.records.save(msgspec.structs.replace(departure, has_left=True))
+    context.records.save(msgspec.structs.replace(departure, has_left=True))
 
 
 async def move_config(
-    desk: SourceContext, file: GuestFile, target: NodeName, *, migration_id: str = "", limit_s: float = MOVE_LIMIT_S
+    context: SourceContext, file: GuestFile, target: NodeName, *, migration_id: str = "", limit_s: float = MOVE_LIMIT_S
 ) -> None:
     """Move the config to the target in one conditional write, retrying transient errors. Idempotent.
 
@@ -483,7 +489,7 @@ async def move_config(
     Raises Refused if the config was deleted or a third node has owned it, since the guest may have run there. Raises
     transient errors such as NoQuorum after `limit_s`.
     """
-    host, generation = desk.host, file.generation
+    host, generation = context.host, file.generation
     deadline = asyncio.get_running_loop().time() + limit_s
     while True:
         try:
@@ -515,11 +521,11 @@ async def move_config(
                 continue
         if asyncio.get_running_loop().time() > deadline:
             raise problem
-        await asyncio.sleep(desk.retry_s)
+        await asyncio.sleep(context.retry_s)
 
 
 async def finish_on_target(
-    desk: SourceContext, handle: TaskHandle, departure: OutgoingMigration, target: TargetAgent
+    context: SourceContext, handle: TaskHandle, departure: OutgoingMigration, target: TargetAgent
 ) -> FinishResult:
     """Ask the target to resume the guest. If the request is lost, the target's own recovery resumes it."""
     handle.progress(0.98, f"resume on {departure.target}")
@@ -530,23 +536,23 @@ async def finish_on_target(
         except (Unreachable, Timeout, NoQuorum):
             if asyncio.get_running_loop().time() > deadline:
                 raise
-        await asyncio.sleep(desk.retry_s)
+        await asyncio.sleep(context.retry_s)
 
 
 async def clean_up_source(
-    desk: SourceContext, departure: OutgoingMigration, *, log_line: Callable[[str], None]
+    context: SourceContext, departure: OutgoingMigration, *, log_line: Callable[[str], None]
 ) -> None:
     """Remove the guest's local volumes and files once it runs on the target. A failure only wastes disk space."""
     vmid, kind = Vmid(departure.vmid), GuestKind(departure.kind)
-    driver = desk.host.drivers[kind]
+    driver = context.host.drivers[kind]
     try:
         if (await driver.observe(vmid)).state is not RunState.stopped:
             await driver.stop(vmid)
-        storages = await desk.host.storages()
+        storages = await context.host.storages()
         for volid in departure.copied:
             await storages.free(Volid(volid))
-            log_line(f"freed {volid} on {desk.host.node()}")
+            log_line(f"freed {volid} on {context.host.node()}")
         await driver.forget(vmid)
     except KvorumError as error:
-        log_line(f"cannot clean up guest {vmid} on {desk.host.node()}: {error.message}")
-    desk.records.remove(departure)
+        log_line(f"cannot clean up guest {vmid} on {context.host.node()}: {error.message}")
+    context.records.remove(departure)

@@ -36,31 +36,31 @@ _COPY_STATES = {
 }
 
 
-async def recover_outgoing(desk: SourceContext) -> None:
+async def recover_outgoing(context: SourceContext) -> None:
     """Run one recovery pass over outgoing migrations. Unresolved ones are retried on the next pass."""
-    for departure in desk.records.departures():
+    for departure in context.records.departures():
         vmid = Vmid(departure.vmid)
-        if departure.migration_id in desk.busy or (departure.is_offline and desk.host.queue.holder(vmid)):
+        if departure.migration_id in context.busy or (departure.is_offline and context.host.queue.holder(vmid)):
             continue
         try:
-            async with desk.host.queue.turn(vmid, "migration recovery", timeout_s=1):
-                await (settle_offline if departure.is_offline else _settle)(desk, departure)
+            async with context.host.queue.turn(vmid, "migration recovery", timeout_s=1):
+                await (settle_offline if departure.is_offline else _settle)(context, departure)
         except (KvorumError, OSError) as error:  # a full disk must not block recovery of other guests
             log.info("cannot recover migration %s of guest %s yet: %s", departure.migration_id, vmid, error)
 
 
-async def _settle(desk: SourceContext, departure: OutgoingMigration) -> None:
+async def _settle(context: SourceContext, departure: OutgoingMigration) -> None:
     remove_sockets(departure.migration_id)
-    target = desk.target(NodeName(departure.target))
-    owner, file = await _owner(desk, departure)
+    target = context.target(NodeName(departure.target))
+    owner, file = await _owner(context, departure)
     # libvirt may outlive the agent's task and still complete or roll back the transfer.
-    if owner is Owner.unknown or await desk.mover.has_job(Vmid(departure.vmid)):
+    if owner is Owner.unknown or await context.mover.has_job(Vmid(departure.vmid)):
         return
-    driver = desk.host.drivers[GuestKind(departure.kind)]
+    driver = context.host.drivers[GuestKind(departure.kind)]
     is_logged = (
         file is not None
         and is_pending(file.config, departure.migration_id)
-        and desk.mover.has_migrated(file.vmid, departure.log_position)
+        and context.mover.has_migrated(file.vmid, departure.log_position)
     )
     if is_logged:
         # A process that has not exited yet must not be mistaken for the current copy.
@@ -72,7 +72,7 @@ async def _settle(desk: SourceContext, departure: OutgoingMigration) -> None:
     log.info("migration %s of guest %s: %s", departure.migration_id, departure.vmid, ", ".join(steps))
     for step in steps:
         try:
-            await _perform(desk, departure, step, target, place=(owner, file))
+            await _perform(context, departure, step, target, place=(owner, file))
         except (Unreachable, Timeout):
             # Do not keep the source paused for an unreachable target. Its copy cannot run without the config, and it
             # cleans up by itself.
@@ -80,20 +80,20 @@ async def _settle(desk: SourceContext, departure: OutgoingMigration) -> None:
                 raise
 
 
-async def _owner(desk: SourceContext, departure: OutgoingMigration) -> tuple[Owner, GuestFile | None]:
+async def _owner(context: SourceContext, departure: OutgoingMigration) -> tuple[Owner, GuestFile | None]:
     try:
-        file = await desk.host.inventory.find_current(Vmid(departure.vmid))
+        file = await context.host.inventory.find_current(Vmid(departure.vmid))
     except NotFound:
         return Owner.other, None
     except KvorumError:
         return Owner.unknown, None
-    if file.node == desk.host.node():
+    if file.node == context.host.node():
         return Owner.source, file
     return (Owner.target if file.node == departure.target else Owner.other), file
 
 
 async def _perform(
-    desk: SourceContext,
+    context: SourceContext,
     departure: OutgoingMigration,
     step: Step,
     target: TargetAgent,
@@ -105,41 +105,41 @@ async def _perform(
     match step:
         case Step.move_config:
             assert file is not None
-            await hand_over(desk, None, file, departure, target)
+            await hand_over(context, None, file, departure, target)
         case Step.resume_target:
             await target.finish(departure.migration_id)
         case Step.stop_target:
             await target.abort(departure.migration_id)
         case Step.stop_source:
-            await desk.host.drivers[kind].stop(vmid)
+            await context.host.drivers[kind].stop(vmid)
         case Step.resume_source:
-            await resume_on_source(desk, vmid, kind)
+            await resume_on_source(context, vmid, kind)
         case Step.start_source | Step.start_target:
             # The guest may have powered itself off. Leave the decision to restart it to HA or the operator.
             log.warning("guest %s stopped during its migration", vmid)
         case Step.done:
-            await _close(desk, departure, target, owner, file)
+            await _close(context, departure, target, owner, file)
         case _:
             return
 
 
 async def _close(
-    desk: SourceContext, departure: OutgoingMigration, target: TargetAgent, owner: Owner, file: GuestFile | None
+    context: SourceContext, departure: OutgoingMigration, target: TargetAgent, owner: Owner, file: GuestFile | None
 ) -> None:
-    if owner is Owner.source and file is not None and file.node == desk.host.node():
+    if owner is Owner.source and file is not None and file.node == context.host.node():
         # Unlocking changes the version, so a move that is still in flight fails.
-        await unlock(desk.host, file)
-        if (await desk.host.inventory.find_current(file.vmid)).node == desk.host.node():
-            await roll_back_migration(desk, target, departure)
+        await unlock(context.host, file)
+        if (await context.host.inventory.find_current(file.vmid)).node == context.host.node():
+            await roll_back_migration(context, target, departure)
             return
     if await probe_target(target, departure.migration_id) is CopyState.running:
         await clean_up_source(
-            desk, departure, log_line=lambda line: log.info("migration %s: %s", departure.migration_id, line)
+            context, departure, log_line=lambda line: log.info("migration %s: %s", departure.migration_id, line)
         )
         return
     # Keep all volumes: an operator must decide which node's disks are complete.
     if departure.copied:
         log.warning(
-            "migration %s: keeping volumes on %s: %s", departure.migration_id, desk.host.node(), departure.copied
+            "migration %s: keeping volumes on %s: %s", departure.migration_id, context.host.node(), departure.copied
         )
-    desk.records.remove(departure)
+    context.records.remove(departure)

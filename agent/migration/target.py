@@ -99,18 +99,18 @@ class IncomingGuest:
     network: str = ""
 
 
-async def prepare(desk: TargetContext, guest: IncomingGuest) -> PreparedTarget:
+async def prepare(context: TargetContext, guest: IncomingGuest) -> PreparedTarget:
     """Check that the guest can run on this node and allocate its ports and volumes. Raises if a check fails."""
-    host = desk.host
+    host = context.host
     async with host.queue.turn(guest.vmid, f"migration from {guest.source}", timeout_s=10):
         file = await host.inventory.find_current(guest.vmid)
-        if any(one.vmid == guest.vmid and one.copied for one in desk.records.departures()):
+        if any(one.vmid == guest.vmid and one.copied for one in context.records.departures()):
             raise Refused(f"{host.node()} is still cleaning up after guest {guest.vmid}", remedy="try again")
         if file.node != guest.source:
             raise Refused(f"guest {guest.vmid} belongs to {file.node}, not to {guest.source}")
         if guest.is_live:
             require_marks(guest.vmid, guest.source, has_marks=guest.has_marks)
-        await _abort_previous(desk, guest.vmid)
+        await _abort_previous(context, guest.vmid)
         file = replace(file, text=guest.config)
         uses_replica = await check_guest(host, file, guest.disks)
         if not guest.is_live and not guest.disks:
@@ -120,16 +120,16 @@ async def prepare(desk: TargetContext, guest: IncomingGuest) -> PreparedTarget:
                 f"a guest with ID {guest.vmid} is already running on {host.node()}",
                 remedy="stop it there first",
             )
-        return await _allocate_resources(desk, file, guest, uses_replica=uses_replica)
+        return await _allocate_resources(context, file, guest, uses_replica=uses_replica)
 
 
 async def _allocate_resources(
-    desk: TargetContext, file: GuestFile, guest: IncomingGuest, *, uses_replica: bool
+    context: TargetContext, file: GuestFile, guest: IncomingGuest, *, uses_replica: bool
 ) -> PreparedTarget:
-    migration_id, storages = str(uuid.uuid4()), await desk.host.storages()
-    address = await address_in(guest.network) if guest.network and guest.is_live else desk.address()
+    migration_id, storages = str(uuid.uuid4()), await context.host.storages()
+    address = await address_in(guest.network) if guest.network and guest.is_live else context.address()
     is_mirrored = any(not offer.is_streamed for offer in guest.disks)
-    ports = desk.hold_ports(migration_id, 2 if is_mirrored else 1) if guest.is_live else (0, 0)
+    ports = context.hold_ports(migration_id, 2 if is_mirrored else 1) if guest.is_live else (0, 0)
     arrival = IncomingMigration(
         migration_id=migration_id,
         vmid=file.vmid,
@@ -137,7 +137,7 @@ async def _allocate_resources(
         source=file.node,
         memory_port=ports[0],
         disk_port=ports[1] if is_mirrored else 0,
-        started_s=desk.wall(),
+        started_s=context.wall(),
         is_offline=not guest.is_live,
         streamed={offer.volid: offer.format for offer in guest.disks if offer.needs_stream(is_live=guest.is_live)}
         | ({REPLICA: ""} if uses_replica and guest.is_live else {}),
@@ -145,25 +145,25 @@ async def _allocate_resources(
         address=address,
         source_generation=file.generation,
     )
-    desk.open[migration_id] = AsyncExitStack()
+    context.open[migration_id] = AsyncExitStack()
     disks = {}
     try:
-        desk.records.save(arrival)
+        context.records.save(arrival)
         for offer in guest.disks:
-            volid = await allocate_copy(desk.host, storages, file, offer)
+            volid = await allocate_copy(context.host, storages, file, offer)
             arrival = msgspec.structs.replace(arrival, renamed={**arrival.renamed, offer.volid: volid})
-            desk.records.save(arrival)
+            context.records.save(arrival)
         config = migrated_config(file.config, file.kind, _renamed(arrival)).render()
         if guest.is_live:
             active = await activate_guest(replace(file, text=config), storages)
             disks = {one.key: disk_xml(one) for one in active.volumes if one.volid in arrival.renamed.values()}
-            await desk.prepare_driver(active)
-            connecting = asyncio.ensure_future(_connect_early(desk, migration_id, replace(file, text=config)))
-            desk.open[migration_id].callback(connecting.cancel)
+            await context.prepare_driver(active)
+            connecting = asyncio.ensure_future(_connect_early(context, migration_id, replace(file, text=config)))
+            context.open[migration_id].callback(connecting.cancel)
         if arrival.disk_port:
-            await desk.open[migration_id].enter_async_context(desk.serve_relays(arrival))
+            await context.open[migration_id].enter_async_context(context.serve_relays(arrival))
     except BaseException:
-        await asyncio.shield(discard(desk, arrival))
+        await asyncio.shield(discard(context, arrival))
         raise
     formats = {old: str(storages.format(Volid(new))) for old, new in arrival.renamed.items()}
     return PreparedTarget(
@@ -179,55 +179,55 @@ async def _allocate_resources(
     )
 
 
-async def _connect_early(desk: TargetContext, migration_id: str, file: GuestFile) -> None:
+async def _connect_early(context: TargetContext, migration_id: str, file: GuestFile) -> None:
     """Connect the NICs during the transfer, to keep that out of the pause. After a failure, `_resume` tries again."""
-    await desk.wait_for_process(file.vmid)
+    await context.wait_for_process(file.vmid)
     try:
-        await desk.connect_nics(file)
-        desk.connected.add(migration_id)
+        await context.connect_nics(file)
+        context.connected.add(migration_id)
     except (KvorumError, OSError) as error:
         log.info("guest %s: cannot connect its NICs yet: %s", file.vmid, error)
 
 
-async def _abort_previous(desk: TargetContext, vmid: Vmid) -> None:
+async def _abort_previous(context: TargetContext, vmid: Vmid) -> None:
     """Clean up after earlier attempts to migrate this guest to this node."""
-    for arrival in desk.records.arrivals():
+    for arrival in context.records.arrivals():
         if arrival.vmid == vmid:
-            await abort_locked(desk, arrival.migration_id)
+            await abort_locked(context, arrival.migration_id)
 
 
-async def finish(desk: TargetContext, migration_id: str, *, config_version: int = 0) -> FinishResult:
+async def finish(context: TargetContext, migration_id: str, *, config_version: int = 0) -> FinishResult:
     """Resume the migrated guest once a quorum confirms that this node owns it. Idempotent.
 
     With `config_version`, move that version of the config here first. Raises NotFound if there is no complete copy or
     the guest has run elsewhere since, Refused if another node owns the config, and Fenced if HA does not allow the guest
     to run here.
     """
-    arrival = desk.records.arrival(migration_id)
+    arrival = context.records.arrival(migration_id)
     if arrival is None:
         raise NotFound(f"migration {migration_id} does not exist on this node")
-    async with desk.host.queue.turn(Vmid(arrival.vmid), "migration completion"):
+    async with context.host.queue.turn(Vmid(arrival.vmid), "migration completion"):
         # Recovery may have finished or discarded the migration while this call was queued.
-        arrival = desk.records.arrival(migration_id)
+        arrival = context.records.arrival(migration_id)
         if arrival is None:
             raise NotFound(f"migration {migration_id} was discarded on this node")
         if config_version and not arrival.is_finished and not arrival.is_offline:
-            arrival = await switch_over(desk, arrival, config_version)
-        arrival = await finish_locked(desk, arrival)
-    return FinishResult(max(0.0, desk.wall() - arrival.resumed_s) if arrival.resumed_s else 0.0, arrival.is_stopped)
+            arrival = await switch_over(context, arrival, config_version)
+        arrival = await finish_locked(context, arrival)
+    return FinishResult(max(0.0, context.wall() - arrival.resumed_s) if arrival.resumed_s else 0.0, arrival.is_stopped)
 
 
-async def switch_over(desk: TargetContext, arrival: IncomingMigration, config_version: int) -> IncomingMigration:
+async def switch_over(context: TargetContext, arrival: IncomingMigration, config_version: int) -> IncomingMigration:
     """Move the config here and resume the guest, with one store commit. `finish_locked` does the rest.
 
     Call only after the migration has ended the source process, with a version of the config that has the pending mark.
     """
-    host, vmid, kind = desk.host, Vmid(arrival.vmid), GuestKind(arrival.kind)
-    if arrival.streamed.keys() - set(arrival.received) or not await desk.is_whole(vmid):
+    host, vmid, kind = context.host, Vmid(arrival.vmid), GuestKind(arrival.kind)
+    if arrival.streamed.keys() - set(arrival.received) or not await context.is_whole(vmid):
         raise NotFound(f"guest {vmid} has not arrived")
     # Saved first: after a crash, only this distinguishes the move below from an operator's or HA's.
     arrival = msgspec.structs.replace(arrival, has_source_ended=True)
-    desk.records.save(arrival)
+    context.records.save(arrival)
     old_path, new_path = guest_path(arrival.source, kind, vmid), guest_path(host.node(), kind, vmid)
     try:
         entry = await host.store.move(old_path, new_path, expected_version=config_version, reason="migrate")
@@ -236,17 +236,17 @@ async def switch_over(desk: TargetContext, arrival: IncomingMigration, config_ve
     if any(old != new for old, new in arrival.renamed.items()):
         # The config must name the new volumes before the guest writes to them, which takes a second commit.
         return arrival
-    return await _resume(desk, arrival, GuestFile(vmid, kind, host.node(), "", entry.version, entry.placement))
+    return await _resume(context, arrival, GuestFile(vmid, kind, host.node(), "", entry.version, entry.placement))
 
 
-async def finish_locked(desk: TargetContext, arrival: IncomingMigration) -> IncomingMigration:
+async def finish_locked(context: TargetContext, arrival: IncomingMigration) -> IncomingMigration:
     """Finish an incoming migration and return its final record. The caller must hold the guest's queue slot."""
-    host, vmid = desk.host, Vmid(arrival.vmid)
+    host, vmid = context.host, Vmid(arrival.vmid)
     if arrival.is_finished:
         return arrival
-    look = await local_copy_state(desk, arrival)
+    look = await local_copy_state(context, arrival)
     missing = NotFound(f"guest {vmid} has not arrived")
-    if look is CopyState.gone and not await has_exited(desk, arrival):
+    if look is CopyState.gone and not await has_exited(context, arrival):
         raise missing
     file = await host.inventory.find_current(vmid)
     if file.node != host.node():
@@ -256,30 +256,30 @@ async def finish_locked(desk: TargetContext, arrival: IncomingMigration) -> Inco
     if arrival.generation != file.generation:
         # Save the generation before removing the mark, since it identifies this copy from now on.
         arrival = msgspec.structs.replace(arrival, generation=file.generation)
-        desk.records.save(arrival)
-    file = await adopt_volumes(desk, arrival, file)
+        context.records.save(arrival)
+    file = await adopt_volumes(context, arrival, file)
     if file.generation != arrival.generation:
         raise Refused(f"guest {vmid} changed owner while the migration was finishing")
     if look is CopyState.paused and not arrival.is_offline and not arrival.resumed_s:
-        arrival = await _resume(desk, arrival, file)
-    await release(desk, arrival)
+        arrival = await _resume(context, arrival, file)
+    await release(context, arrival)
     arrival = msgspec.structs.replace(arrival, is_finished=True, is_stopped=look is CopyState.gone)
-    desk.records.save(arrival)
+    context.records.save(arrival)
     return arrival
 
 
-async def _resume(desk: TargetContext, arrival: IncomingMigration, file: GuestFile) -> IncomingMigration:
+async def _resume(context: TargetContext, arrival: IncomingMigration, file: GuestFile) -> IncomingMigration:
     """Resume the copy, and return its unsaved record. A quorum must have confirmed that this node owns `file`."""
-    if arrival.migration_id not in desk.connected:
-        await desk.connect_nics(await desk.host.own(file.vmid))
-    await _wait_for_lease(desk.host, file)
-    await desk.resume(file.vmid)
-    resumed = msgspec.structs.replace(arrival, resumed_s=desk.wall())
+    if arrival.migration_id not in context.connected:
+        await context.connect_nics(await context.host.own(file.vmid))
+    await _wait_for_lease(context.host, file)
+    await context.resume(file.vmid)
+    resumed = msgspec.structs.replace(arrival, resumed_s=context.wall())
     log.info("guest %s: resumed after migration from %s (generation %s)", file.vmid, arrival.source, file.generation)
     return resumed
 
 
-async def adopt_volumes(desk: TargetContext, arrival: IncomingMigration, file: GuestFile) -> GuestFile:
+async def adopt_volumes(context: TargetContext, arrival: IncomingMigration, file: GuestFile) -> GuestFile:
     """Point the config at this node's volumes and unlock it. The same write removes the mark, so it happens once."""
 
     def adopted(config: GuestConfig) -> GuestConfig:
@@ -287,7 +287,7 @@ async def adopt_volumes(desk: TargetContext, arrival: IncomingMigration, file: G
 
     if adopted(file.config) == file.config:
         return file
-    return await desk.host.change(file, adopted, reason="migration ended")
+    return await context.host.change(file, adopted, reason="migration ended")
 
 
 def is_marked(arrival: IncomingMigration, config: GuestConfig) -> bool:
@@ -323,28 +323,28 @@ async def _wait_for_lease(host: OperationContext, file: GuestFile) -> None:
         await asyncio.sleep(_LEASE_POLL_S)
 
 
-async def abort(desk: TargetContext, migration_id: str) -> None:
+async def abort(context: TargetContext, migration_id: str) -> None:
     """Destroy the incoming copy and release its resources. Idempotent. Raises Refused if this node already owns the guest."""
-    arrival = desk.records.arrival(migration_id)
+    arrival = context.records.arrival(migration_id)
     if arrival is None:
         return
-    async with desk.host.queue.turn(Vmid(arrival.vmid), "migration abort", timeout_s=ABORT_QUEUE_S):
-        await abort_locked(desk, migration_id)
+    async with context.host.queue.turn(Vmid(arrival.vmid), "migration abort", timeout_s=ABORT_QUEUE_S):
+        await abort_locked(context, migration_id)
 
 
-async def abort_locked(desk: TargetContext, migration_id: str) -> None:
+async def abort_locked(context: TargetContext, migration_id: str) -> None:
     """Abort an incoming migration. The caller must hold the guest's queue slot."""
-    arrival = desk.records.arrival(migration_id)
+    arrival = context.records.arrival(migration_id)
     if arrival is None:
         return
     if arrival.is_finished:
-        if (await desk.host.inventory.find(Vmid(arrival.vmid))).node == desk.host.node():
+        if (await context.host.inventory.find(Vmid(arrival.vmid))).node == context.host.node():
             raise Refused(f"the migration of guest {arrival.vmid} has already finished")
-        desk.records.remove(arrival)
+        context.records.remove(arrival)
         return
     try:
-        file = await desk.host.inventory.find_current(Vmid(arrival.vmid))
-        if file.node == desk.host.node():
+        file = await context.host.inventory.find_current(Vmid(arrival.vmid))
+        if file.node == context.host.node():
             raise Refused(f"guest {arrival.vmid} belongs to this node now")
         if may_move(arrival, file):
             raise Refused(f"the config of guest {arrival.vmid} is moving to this node")
@@ -355,59 +355,59 @@ async def abort_locked(desk: TargetContext, migration_id: str) -> None:
             raise
         # Safe without quorum: this node has not moved the config, and the source aborts only before doing so.
         log.info("migration %s: aborting without a quorum read", migration_id)
-    await discard(desk, arrival)
+    await discard(context, arrival)
 
 
-async def discard(desk: TargetContext, arrival: IncomingMigration) -> None:
+async def discard(context: TargetContext, arrival: IncomingMigration) -> None:
     """Remove a migration's copy, volumes and record. The caller must know that this node does not own the guest."""
     vmid = Vmid(arrival.vmid)
-    driver = desk.host.drivers[GuestKind(arrival.kind)]
-    await release(desk, arrival)
+    driver = context.host.drivers[GuestKind(arrival.kind)]
+    await release(context, arrival)
     if not arrival.is_offline:
         # This also ends the helper processes of a VM that never arrived.
         await driver.stop(vmid)
-    storages = await desk.host.storages()
+    storages = await context.host.storages()
     # If this node may have owned the guest, these volumes may hold its latest data, even if HA has since moved it on.
     for volid in () if arrival.generation or arrival.has_source_ended else arrival.renamed.values():
         with contextlib.suppress(NotFound):
             await storages.free(Volid(volid))
     with contextlib.suppress(KvorumError):
         await driver.forget(vmid)
-    desk.records.remove(arrival)
+    context.records.remove(arrival)
     log.info("migration %s of guest %s: discarded on this node", arrival.migration_id, vmid)
 
 
-async def release(desk: TargetContext, arrival: IncomingMigration) -> None:
+async def release(context: TargetContext, arrival: IncomingMigration) -> None:
     """Release the migration's ports and sockets."""
-    stack = desk.open.pop(arrival.migration_id, None)
+    stack = context.open.pop(arrival.migration_id, None)
     if stack is not None:
         await stack.aclose()
     remove_sockets(arrival.migration_id)
-    desk.connected.discard(arrival.migration_id)
-    desk.ports = desk.ports.release(arrival.migration_id)
+    context.connected.discard(arrival.migration_id)
+    context.ports = context.ports.release(arrival.migration_id)
 
 
-async def local_copy_state(desk: TargetContext, arrival: IncomingMigration) -> CopyState:
+async def local_copy_state(context: TargetContext, arrival: IncomingMigration) -> CopyState:
     """Return the state of the local copy. An incomplete copy counts as gone, since it exits with its tunnel."""
     if arrival.streamed.keys() - set(arrival.received):
         return CopyState.gone
     if arrival.is_offline:
         return CopyState.paused
-    observed = await desk.host.drivers[GuestKind(arrival.kind)].observe(Vmid(arrival.vmid))
+    observed = await context.host.drivers[GuestKind(arrival.kind)].observe(Vmid(arrival.vmid))
     match observed.state:
         case RunState.stopped:
             return CopyState.gone
         case RunState.running:
             return CopyState.running
         case _:
-            return CopyState.paused if await desk.is_whole(Vmid(arrival.vmid)) else CopyState.gone
+            return CopyState.paused if await context.is_whole(Vmid(arrival.vmid)) else CopyState.gone
 
 
-async def has_exited(desk: TargetContext, arrival: IncomingMigration) -> bool:
+async def has_exited(context: TargetContext, arrival: IncomingMigration) -> bool:
     """Return whether a live migration has received its streamed volumes but has no process here."""
     if arrival.is_offline or arrival.streamed.keys() - set(arrival.received):
         return False
-    return (await desk.host.drivers[GuestKind(arrival.kind)].observe(Vmid(arrival.vmid))).state is RunState.stopped
+    return (await context.host.drivers[GuestKind(arrival.kind)].observe(Vmid(arrival.vmid))).state is RunState.stopped
 
 
 def _renamed(arrival: IncomingMigration) -> dict[Volid, Volid]:

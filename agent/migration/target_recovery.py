@@ -94,113 +94,115 @@ def decide(
             return RecoveryAction.wait
 
 
-async def recover_incoming(desk: TargetContext) -> None:
+async def recover_incoming(context: TargetContext) -> None:
     """Run one recovery pass over incoming migrations. Unresolved ones are retried on the next pass."""
-    desk.renew_ports()
-    for arrival in desk.records.arrivals():
-        age_s = desk.wall() - arrival.started_s
+    context.renew_ports()
+    for arrival in context.records.arrivals():
+        age_s = context.wall() - arrival.started_s
         vmid = Vmid(arrival.vmid)
         try:
             if arrival.is_finished:
                 if age_s > RECORD_RETENTION_S:
-                    desk.records.remove(arrival)
-            elif not await _is_transferring(desk, arrival) and desk.host.queue.holder(vmid) is None:
-                async with desk.host.queue.turn(vmid, "migration recovery", timeout_s=1):
-                    await _settle(desk, arrival, age_s)
+                    context.records.remove(arrival)
+            elif not await _is_transferring(context, arrival) and context.host.queue.holder(vmid) is None:
+                async with context.host.queue.turn(vmid, "migration recovery", timeout_s=1):
+                    await _settle(context, arrival, age_s)
         except (KvorumError, OSError) as error:  # a full disk must not block recovery of other guests
             log.info("cannot recover the incoming migration of guest %s yet: %s", vmid, error)
 
 
-async def _is_transferring(desk: TargetContext, arrival: IncomingMigration) -> bool:
+async def _is_transferring(context: TargetContext, arrival: IncomingMigration) -> bool:
     """Return whether the transfer appears to be in progress. Recovery would then only delay the switch-over."""
-    if arrival.has_source_ended or not desk.tunnels.get(arrival.migration_id):
+    if arrival.has_source_ended or not context.tunnels.get(arrival.migration_id):
         return False
     try:
-        file = await desk.host.inventory.placed(NodeName(arrival.source), GuestKind(arrival.kind), Vmid(arrival.vmid))
+        file = await context.host.inventory.placed(
+            NodeName(arrival.source), GuestKind(arrival.kind), Vmid(arrival.vmid)
+        )
     except NotFound:
         return False
     return is_locked(file.config)
 
 
-async def _settle(desk: TargetContext, arrival: IncomingMigration, age_s: float) -> None:
-    if desk.records.arrival(arrival.migration_id) != arrival:
+async def _settle(context: TargetContext, arrival: IncomingMigration, age_s: float) -> None:
+    if context.records.arrival(arrival.migration_id) != arrival:
         return  # resolved or changed while waiting in the queue
-    owner, file = await _owner(desk, arrival)
-    look = await local_copy_state(desk, arrival)
+    owner, file = await _owner(context, arrival)
+    look = await local_copy_state(context, arrival)
     verdict = decide(
         owner,
         look,
         is_guest=file is not None and is_guest(arrival, file),
         is_locked=file is not None and is_locked(file.config),
         # The source may need a long time to shut the guest down or convert a volume before it connects.
-        has_tunnel=bool(desk.tunnels.get(arrival.migration_id) or arrival.streamed),
+        has_tunnel=bool(context.tunnels.get(arrival.migration_id) or arrival.streamed),
         age_s=age_s,
         may_move=file is not None and may_move(arrival, file),
     )
     if verdict is RecoveryAction.keep and REPLICA in arrival.streamed.keys() - set(arrival.received):
         # The VM's memory may have arrived, but it does not match the replica's older disks.
-        state = (await desk.host.drivers[GuestKind(arrival.kind)].observe(Vmid(arrival.vmid))).state
+        state = (await context.host.drivers[GuestKind(arrival.kind)].observe(Vmid(arrival.vmid))).state
         verdict = RecoveryAction.drop if state is RunState.paused else verdict
     if verdict is not RecoveryAction.wait:
         log.info("guest %s from %s (%s here, owner: %s): %s", arrival.vmid, arrival.source, look, owner, verdict)
     match verdict:
         case RecoveryAction.finish:
-            await finish_locked(desk, arrival)
+            await finish_locked(context, arrival)
         case RecoveryAction.take_over:
             assert file is not None
-            await finish_locked(desk, await switch_over(desk, arrival, file.version))
-        case RecoveryAction.keep if file is not None and is_guest(arrival, file) and await has_exited(desk, arrival):
+            await finish_locked(context, await switch_over(context, arrival, file.version))
+        case RecoveryAction.keep if file is not None and is_guest(arrival, file) and await has_exited(context, arrival):
             # The record stays, so that the source learns that it can free its outdated volumes.
-            await finish_locked(desk, arrival)
+            await finish_locked(context, arrival)
         case RecoveryAction.discard:
-            await discard(desk, arrival)
+            await discard(context, arrival)
         case RecoveryAction.keep | RecoveryAction.drop:
             if verdict is RecoveryAction.drop and not arrival.is_offline:
-                await desk.host.drivers[GuestKind(arrival.kind)].stop(Vmid(arrival.vmid))
-            await release(desk, arrival)
+                await context.host.drivers[GuestKind(arrival.kind)].stop(Vmid(arrival.vmid))
+            await release(context, arrival)
             if file is not None and is_guest(arrival, file):
-                await adopt_volumes(desk, arrival, file)
+                await adopt_volumes(context, arrival, file)
             if arrival.renamed:
                 log.warning(
                     "guest %s stopped; keeping the volumes allocated for its migration: %s",
                     arrival.vmid,
                     list(arrival.renamed.values()),
                 )
-            desk.records.remove(arrival)
-            if file is not None and not desk.host.is_migrating(file.vmid):
-                await unlock(desk.host, file)
+            context.records.remove(arrival)
+            if file is not None and not context.host.is_migrating(file.vmid):
+                await unlock(context.host, file)
         case RecoveryAction.wait:
             return
 
 
-async def _owner(desk: TargetContext, arrival: IncomingMigration) -> tuple[Owner, GuestFile | None]:
+async def _owner(context: TargetContext, arrival: IncomingMigration) -> tuple[Owner, GuestFile | None]:
     try:
-        file = await desk.host.inventory.find_current(Vmid(arrival.vmid))
+        file = await context.host.inventory.find_current(Vmid(arrival.vmid))
     except NotFound:
         return Owner.other, None
     except KvorumError:
         return Owner.unknown, None
-    if file.node == desk.host.node():
+    if file.node == context.host.node():
         return Owner.target, file
     return (Owner.source if file.node == arrival.source else Owner.other), file
 
 
-async def recover_orphans(desk: TargetContext) -> None:
+async def recover_orphans(context: TargetContext) -> None:
     """Resolve paused VMs without a migration record and remove stale locks, once at agent startup.
 
     VMs that this node does not own are destroyed. Owned, non-HA VMs with a migration lock are resumed. The rest were
     paused by a user or the HA keeper and are left alone. Raises NoQuorum if ownership cannot be determined.
     """
-    host = desk.host
+    host = context.host
     observed = await host.drivers[GuestKind.vm].observe_all()
-    known = {arrival.vmid for arrival in desk.records.arrivals() if not arrival.is_finished}
-    leaving = {departure.vmid for departure in desk.records.departures()}
+    known = {arrival.vmid for arrival in context.records.arrivals() if not arrival.is_finished}
+    leaving = {departure.vmid for departure in context.records.departures()}
     for vmid, seen in observed.items():
         if seen.state is not RunState.paused or vmid in known or vmid in leaving:
             continue
         try:
             async with host.queue.turn(vmid, "paused guest recovery", timeout_s=ORPHAN_QUEUE_S):
-                await _recover_orphan(desk, vmid)
+                await _recover_orphan(context, vmid)
         except Locked as error:
             # An interrupted start may be hung on storage. Skip the guest, since all migrations wait for this pass.
             log.warning("skipping recovery of paused guest %s: %s", vmid, error)
@@ -213,8 +215,8 @@ async def recover_orphans(desk: TargetContext) -> None:
                     log.warning("guest %s: removed a stale migration lock", file.vmid)
 
 
-async def _recover_orphan(desk: TargetContext, vmid: Vmid) -> None:
-    host = desk.host
+async def _recover_orphan(context: TargetContext, vmid: Vmid) -> None:
+    host = context.host
     try:
         file = await host.inventory.find_current(vmid)
     except NotFound:
@@ -224,7 +226,7 @@ async def _recover_orphan(desk: TargetContext, vmid: Vmid) -> None:
         await host.drivers[GuestKind.vm].stop(vmid)
     elif is_locked(file.config) and not await host.is_ha_managed(file):
         log.warning("guest %s was left paused by a migration: resumed", vmid)
-        await desk.resume(vmid)
+        await context.resume(vmid)
 
 
 def _has_stale_lock(file: GuestFile) -> bool:

@@ -80,7 +80,7 @@ async def migrate_guest(
             source.replication, handle, file, spec.target, volumes=plan.replicated, bytes_per_s=spec.bandwidth_limit
         ) as replica:
             if plan.mode is MigrationMode.live:
-                await move_live(source, handle, file, plan, wish=spec, settings=settings, replica=replica)
+                await move_live(source, handle, file, plan, spec=spec, settings=settings, replica=replica)
             else:
                 await move_stopped(source, handle, file, plan, spec, replica=replica)
         await deactivate_guest(file, storages)

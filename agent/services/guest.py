@@ -329,13 +329,13 @@ class GuestService(GuestRpcService, guest_pb2_grpc.GuestServiceServicer):
 
     @guest_task
     async def MigrateGuest(self, request: pb.MigrateGuestRequest, context: Any, file: GuestFile) -> GuestTask | None:
-        wish = await migration_spec(self._runtime, file, request)
+        spec = await migration_spec(self._runtime, file, request)
         if request.validate_only:
             return None
         queue_s = _queue_timeout()
 
         async def work(handle: TaskHandle) -> None:
-            await migrate_guest(self._runtime.source_context, handle, wish, queue_s=queue_s)
+            await migrate_guest(self._runtime.source_context, handle, spec, queue_s=queue_s)
 
         return _task(file.kind, "migrate", work)
 

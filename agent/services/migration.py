@@ -31,14 +31,14 @@ def register(registry: Registry) -> None:
 
 
 class MigrationService(migration_pb2_grpc.MigrationServiceServicer):
-    def __init__(self, desk: target.TargetContext) -> None:
-        self._desk = desk
+    def __init__(self, target_context: target.TargetContext) -> None:
+        self._target = target_context
 
     async def PrepareMigration(  # noqa: N802
         self, request: pb.PrepareMigrationRequest, context: Any
     ) -> pb.PrepareMigrationResponse:
         vmid = parse_vmid(request.vmid)
-        file = await self._desk.host.inventory.find(vmid)
+        file = await self._target.host.inventory.find(vmid)
         offers = (*_offers(request.disks), *_offers(request.streamed, is_streamed=True))
         guest = IncomingGuest(
             vmid,
@@ -50,7 +50,7 @@ class MigrationService(migration_pb2_grpc.MigrationServiceServicer):
             has_marks=request.marks,
             network=request.network,
         )
-        made = await target.prepare(self._desk, guest)
+        made = await target.prepare(self._target, guest)
         return pb.PrepareMigrationResponse(
             migration_id=made.migration_id,
             address=made.address,
@@ -64,14 +64,14 @@ class MigrationService(migration_pb2_grpc.MigrationServiceServicer):
         )
 
     async def CheckMigration(self, request: pb.CheckMigrationRequest, context: Any) -> pb.CheckMigrationResponse:  # noqa: N802
-        file = await self._desk.host.inventory.find_current(parse_vmid(request.vmid))
-        await incoming.check_guest(self._desk.host, file, _offers(request.disks))
+        file = await self._target.host.inventory.find_current(parse_vmid(request.vmid))
+        await incoming.check_guest(self._target.host, file, _offers(request.disks))
         if request.network:
             await incoming.address_in(request.network)
         return pb.CheckMigrationResponse()
 
     async def GetMigrationCpu(self, request: pb.GetMigrationCpuRequest, context: Any) -> pb.GetMigrationCpuResponse:  # noqa: N802
-        found = await describe_node(self._desk.host, is_emulated=request.emulated)
+        found = await describe_node(self._target.host, is_emulated=request.emulated)
         return pb.GetMigrationCpuResponse(
             accelerator=found.accelerator, model=found.model, features=found.features, usable_models=found.usable_models
         )
@@ -88,7 +88,11 @@ class MigrationService(migration_pb2_grpc.MigrationServiceServicer):
                 else:
                     yield request.data or request.zero_bytes
 
-        host, records, step = self._desk.host, self._desk.records, CopyPass(first.update, first.partial, first.snapshot)
+        host, records, step = (
+            self._target.host,
+            self._target.records,
+            CopyPass(first.update, first.partial, first.snapshot),
+        )
         await incoming.receive_volume(host, records, first.migration_id, first.volid, chunks(), step=step)
         return pb.SendMigrationVolumeResponse()
 
@@ -97,7 +101,7 @@ class MigrationService(migration_pb2_grpc.MigrationServiceServicer):
         stream = _ServedStream(request_iterator.__aiter__(), context)
         async with asyncio.timeout(FIRST_MESSAGE_S):
             first = await stream.first()
-        arrival = self._desk.records.arrival(first.migration_id)
+        arrival = self._target.records.arrival(first.migration_id)
         # The tunnel gives full control of libvirt, so allow only the source node and only during the migration.
         if arrival is None or arrival.is_finished or arrival.source != _source():
             raise NotFound(f"no migration {first.migration_id} is prepared here")
@@ -108,22 +112,22 @@ class MigrationService(migration_pb2_grpc.MigrationServiceServicer):
         self, request: pb.FinishMigrationRequest, context: Any
     ) -> pb.FinishMigrationResponse:
         self._require_source(request.migration_id)
-        result = await target.finish(self._desk, request.migration_id, config_version=request.config_version)
+        result = await target.finish(self._target, request.migration_id, config_version=request.config_version)
         return pb.FinishMigrationResponse(running_seconds=result.running_s, stopped=result.is_stopped)
 
     async def AbortMigration(self, request: pb.AbortMigrationRequest, context: Any) -> pb.AbortMigrationResponse:  # noqa: N802
         self._require_source(request.migration_id)
-        await target.abort(self._desk, request.migration_id)
+        await target.abort(self._target, request.migration_id)
         return pb.AbortMigrationResponse()
 
     def _require_source(self, migration_id: str) -> None:
-        arrival = self._desk.records.arrival(migration_id)
+        arrival = self._target.records.arrival(migration_id)
         if arrival is not None and arrival.source != _source():
             raise PermissionDenied(f"migration {migration_id} is between {arrival.source} and this node")
 
     @contextlib.contextmanager
     def _counted(self, migration_id: str) -> Iterator[None]:
-        tunnels = self._desk.tunnels
+        tunnels = self._target.tunnels
         tunnels[migration_id] = tunnels.get(migration_id, 0) + 1
         try:
             yield

@@ -120,7 +120,7 @@ class Agent:
             uid=NodeUid(given["target"]),
             relayed=sockets,
         )
-        wish = libvirt_job.JobOptions(
+        options = libvirt_job.JobOptions(
             copied=given.get("copied", []),
             shared=given.get("shared", []),
             paths={name: Path(path) for name, path in given.get("paths", {}).items()},
@@ -138,7 +138,7 @@ class Agent:
                 self.driver.link,
                 vmid,
                 destination,
-                wish,
+                options,
                 on_progress=lambda seen: self.progress.append([seen.fraction, seen.phase]),
             )
         return [done.elapsed_s, done.transferred_bytes]

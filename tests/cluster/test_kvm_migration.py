@@ -44,13 +44,13 @@ class Pair:
         address = self.target.node.address
         await self.target.call("expect", address=address, relay_ports=RELAY_PORTS, source=self.source.uid)
 
-    def migrate(self, **wish: Any) -> tuple[int, "asyncio.Future[Any]"]:
+    def migrate(self, **options: Any) -> tuple[int, "asyncio.Future[Any]"]:
         return self.source.send(
             "migrate",
             address=self.target.node.address,
             memory_port=MEMORY_PORT,
             relay_ports=RELAY_PORTS,
-            **{"target": self.target.uid, **wish},
+            **{"target": self.target.uid, **options},
         )
 
     async def until_copying(self, migration: "asyncio.Future[Any]") -> None:

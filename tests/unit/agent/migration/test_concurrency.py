@@ -8,7 +8,7 @@ from agent.migration.target_recovery import recover_incoming
 from agent.tasks import TaskState
 from kvorum.errors import Fenced
 
-from .test_source_and_target import LOCAL, THERE, WISH, World, run
+from .test_source_and_target import LOCAL, SPEC, THERE, World, run
 
 
 async def test_finish_succeeds_when_it_queues_behind_recovery(tmp_path):
@@ -60,7 +60,7 @@ async def test_adopted_volumes_survive_a_takeover_before_the_resume(tmp_path):
         raise Fenced("the lease expired")
 
     world.arrivals.resume = taken_over
-    assert (await run(world, tmp_path, replace(WISH, storage_map={"": "shared"})))[0] is TaskState.failed
+    assert (await run(world, tmp_path, replace(SPEC, storage_map={"": "shared"})))[0] is TaskState.failed
     await recover_incoming(world.arrivals)
     assert not world.target.states
     assert list(world.target_disks.volumes) == [world.store.text(THERE.replace("n2", "n3")).split()[1]]

@@ -62,8 +62,8 @@ def test_memory_only_migration_uses_qemu_native_tls() -> None:
 
 
 def test_migration_with_disks_requires_relays() -> None:
-    wish = JobOptions(copied=["sdb"], bandwidth_limit=MIB + 1, paths={"sda": Path("/new")})
-    flags, parameters = _flags(XML, wish), _parameters(XML, THERE, wish)
+    options = JobOptions(copied=["sdb"], bandwidth_limit=MIB + 1, paths={"sda": Path("/new")})
+    flags, parameters = _flags(XML, options), _parameters(XML, THERE, options)
     assert flags & libvirt.VIR_MIGRATE_NON_SHARED_DISK and flags & libvirt.VIR_MIGRATE_PAUSED
     assert not flags & libvirt.VIR_MIGRATE_UNSAFE
     dest = parameters.pop("destination_xml")
@@ -76,7 +76,7 @@ def test_migration_with_disks_requires_relays() -> None:
     disk = etree.fromstring(dest).find(".//disk")
     assert disk.find("source").get("file") == "/new" and disk.find("backingStore") is None
     with pytest.raises(AssertionError):
-        _parameters(XML, replace(THERE, relayed=None), wish)
+        _parameters(XML, replace(THERE, relayed=None), options)
 
 
 def test_empty_path_map_is_a_no_op() -> None:

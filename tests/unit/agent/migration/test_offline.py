@@ -12,7 +12,7 @@ from agent.storage import Storages
 from agent.tasks import TaskState
 from kvorum.errors import CommandFailed, Unreachable
 
-from .test_source_and_target import HERE, THERE, WISH, World, run
+from .test_source_and_target import HERE, SPEC, THERE, World, run
 
 MIB = 2**20
 FIRST, SECOND = (f"local:100/vm-100-disk-{number}.raw" for number in range(2))
@@ -22,7 +22,7 @@ CONFIG = f"scsi0: {FIRST}\nunused0: {SECOND}\n"
 async def stopped_world(tmp_path, text=CONFIG):
     world = World(tmp_path, text)
     world.source.states.clear()
-    for host in (world.desk.host, world.arrivals.host):
+    for host in (world.outgoing.host, world.arrivals.host):
         root = tmp_path / host.node()
         for name in ("local", "other"):
             (root / name).mkdir(parents=True)
@@ -31,7 +31,7 @@ async def stopped_world(tmp_path, text=CONFIG):
             return Storages.parse(f"dir: local\n\tpath {root}/local\n\ndir: other\n\tpath {root}/other\n")
 
         host.storages = storages
-    here, there = await world.desk.host.storages(), await world.arrivals.host.storages()
+    here, there = await world.outgoing.host.storages(), await world.arrivals.host.storages()
     for volid in (FIRST, SECOND):
         if volid in text:
             with here.path(await here.allocate("local", 100, 8 * MIB, "raw")).open("r+b") as image:
@@ -57,7 +57,7 @@ async def test_qcow2_snapshots_and_saved_memory_move_to_another_storage(tmp_path
     world, here, there = await stopped_world(tmp_path, text)
     await here.create_snapshot(await here.allocate("local", 100, MIB, "qcow2"), "old")
     await here.allocate("local", 100, MIB, "raw", name=memory)
-    assert await run(world, tmp_path, replace(WISH, storage_map={"": "other"})) == (TaskState.ok, "")
+    assert await run(world, tmp_path, replace(SPEC, storage_map={"": "other"})) == (TaskState.ok, "")
     assert world.store.text(THERE) == text.replace("local:", "other:")
     assert await there.list_snapshots(disk.replace("local:", "other:")) == ["old"]
 
@@ -110,17 +110,17 @@ async def test_source_volumes_are_kept_until_the_target_confirms(tmp_path):
 
     world.finish = fail
     assert (await run(world, tmp_path))[0] is TaskState.failed
-    await recover_outgoing(world.desk)
+    await recover_outgoing(world.outgoing)
     assert len(await here.list("local")) == 2
     del world.finish
     await recover_incoming(world.arrivals)
-    await recover_outgoing(world.desk)
+    await recover_outgoing(world.outgoing)
     assert world.store.text(THERE) == CONFIG and world.is_clean() and not await here.list("local")
 
 
 async def test_the_target_reports_all_obstacles_together(tmp_path):
     world, _, _ = await stopped_world(tmp_path, CONFIG + "ide2: local:iso/x.iso,media=cdrom\n")
-    _, error = await run(world, tmp_path, replace(WISH, storage_map={"": "missing"}))
+    _, error = await run(world, tmp_path, replace(SPEC, storage_map={"": "missing"}))
     assert all(f"{key}: " in error for key in ("ide2", "scsi0", "unused0"))
 
 

@@ -51,8 +51,8 @@ async def test_cancel_during_shutdown_restarts_container(tmp_path: Path) -> None
         await shutdown(vmid, timeout_s=timeout_s)
 
     world.source.shutdown = slow  # type: ignore[method-assign]
-    runner, wish = TaskRunner("n1", tmp_path / "tasks"), MigrationSpec(VMID, NodeName("n2"), restart=True)
-    upid = runner.start("vzmigrate", "100", "root@pam", lambda handle: migrate_guest(world.desk, handle, wish))
+    runner, spec = TaskRunner("n1", tmp_path / "tasks"), MigrationSpec(VMID, NodeName("n2"), restart=True)
+    upid = runner.start("vzmigrate", "100", "root@pam", lambda handle: migrate_guest(world.outgoing, handle, spec))
     await told.wait()
     assert [step.kind for step in runner.get(upid).undo] == [FINISH_REBOOT], "must survive an agent restart"
     runner.cancel(upid)
@@ -72,8 +72,8 @@ async def test_cancel_after_config_move_starts_container_on_target(tmp_path: Pat
         raise AssertionError
 
     world.store.move = unanswered  # type: ignore[method-assign,assignment]
-    runner, wish = TaskRunner("n1", tmp_path / "tasks"), MigrationSpec(VMID, NodeName("n2"), restart=True)
-    upid = runner.start("vzmigrate", "100", "root@pam", lambda handle: migrate_guest(world.desk, handle, wish))
+    runner, spec = TaskRunner("n1", tmp_path / "tasks"), MigrationSpec(VMID, NodeName("n2"), restart=True)
+    upid = runner.start("vzmigrate", "100", "root@pam", lambda handle: migrate_guest(world.outgoing, handle, spec))
     await moved.wait()
     runner.cancel(upid)
     await runner.wait(upid, timeout_s=5)
@@ -115,7 +115,7 @@ async def test_startup_recovery_keeps_lock_of_new_migration(tmp_path: Path) -> N
     world.prepare = slow  # type: ignore[method-assign]
     moving = asyncio.ensure_future(run(world, tmp_path))
     await asked.wait()
-    await recover_orphans(replace(world.arrivals, host=world.desk.host))
+    await recover_orphans(replace(world.arrivals, host=world.outgoing.host))
     assert "lock: migrate" in world.store.text(HERE)
     gate.set()
     assert await moving == (TaskState.ok, "")
@@ -173,7 +173,7 @@ async def test_source_guest_is_unlocked_and_resumed_when_target_is_down(tmp_path
         OutgoingMigration(migration_id=prepared.migration_id, vmid=VMID, kind=GuestKind.vm, target="n2", copied=[])
     )
     world.source.states[VMID], world.is_reachable = state, False
-    await recover_outgoing(world.desk)
+    await recover_outgoing(world.outgoing)
     assert world.source.states[VMID] is RunState.running and not world.source_records.departures()
     assert world.store.text(HERE) == SHARED
 

@@ -36,7 +36,7 @@ VMID = Vmid(100)
 HERE, THERE = "nodes/n1/qemu-server/100.conf", "nodes/n2/qemu-server/100.conf"
 SHARED = "scsi0: shared:100/vm-100-disk-0.qcow2\n"
 LOCAL = "scsi0: local:100/vm-100-disk-0.qcow2\n"
-WISH = MigrationSpec(VMID, NodeName("n2"), with_local_disks=True)
+SPEC = MigrationSpec(VMID, NodeName("n2"), with_local_disks=True)
 
 
 class World:
@@ -63,7 +63,7 @@ class World:
         self.source_records, self.target_records = MigrationRecords(tmp_path / "out"), MigrationRecords(tmp_path / "in")
         host = fake_host(self.store, driver=self.source, storages=self.source_disks, lease=lease)
         host.is_migrating = self.source_records.is_moving
-        self.desk = SourceContext(
+        self.outgoing = SourceContext(
             host=host,
             records=self.source_records,
             mover=self,
@@ -237,9 +237,9 @@ def images_are_there(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Path, "exists", lambda path: True)
 
 
-async def run(world: World, tmp_path: Path, wish: MigrationSpec = WISH) -> tuple[TaskState, str]:
+async def run(world: World, tmp_path: Path, spec: MigrationSpec = SPEC) -> tuple[TaskState, str]:
     runner = TaskRunner("n1", tmp_path / "tasks")
-    upid = runner.start("qmigrate", "100", "root@pam", lambda handle: migrate_guest(world.desk, handle, wish))
+    upid = runner.start("qmigrate", "100", "root@pam", lambda handle: migrate_guest(world.outgoing, handle, spec))
     record = await runner.wait(upid, timeout_s=10)
     return record.state, record.error
 
@@ -292,7 +292,7 @@ async def test_tunnel_teardown_failure_preserves_guest_memory(tmp_path: Path) ->
 
     world.on_disconnect = fail
     assert (await run(world, tmp_path))[0] is TaskState.failed
-    await recover_outgoing(world.desk)
+    await recover_outgoing(world.outgoing)
     await recover_incoming(world.arrivals)
     assert world.is_at_target() and world.is_clean() and not world.target.started
 
@@ -338,7 +338,7 @@ async def test_cancel_before_the_arrival_undoes_everything(tmp_path: Path) -> No
 
     world.carry = hang  # type: ignore[assignment]
     runner = TaskRunner("n1", tmp_path / "tasks")
-    upid = runner.start("qmigrate", "100", "root@pam", lambda handle: migrate_guest(world.desk, handle, WISH))
+    upid = runner.start("qmigrate", "100", "root@pam", lambda handle: migrate_guest(world.outgoing, handle, SPEC))
     await asyncio.wait_for(copying.wait(), 5)
     assert "lock: migrate\nmigration: pending-" in world.store.text(HERE)
     runner.cancel(upid)
@@ -358,7 +358,7 @@ async def test_after_the_arrival_cancel_is_refused(tmp_path: Path) -> None:
         return await move(path, new_path, **options)  # type: ignore[arg-type]
 
     world.store.move = slow_move  # type: ignore[method-assign,assignment]
-    upid = runner.start("qmigrate", "100", "root@pam", lambda handle: migrate_guest(world.desk, handle, WISH))
+    upid = runner.start("qmigrate", "100", "root@pam", lambda handle: migrate_guest(world.outgoing, handle, SPEC))
     await asyncio.wait_for(moving.wait(), 5)
     with pytest.raises(Refused):
         runner.cancel(upid)
@@ -426,11 +426,11 @@ async def test_guest_stays_paused_until_quorum_returns(tmp_path: Path, monkeypat
     world.carry = arrive_and_lose_quorum
     assert (await run(world, tmp_path))[0] is TaskState.failed
     for _ in range(2):
-        await recover_outgoing(world.desk)
+        await recover_outgoing(world.outgoing)
         await recover_incoming(world.arrivals)
         assert not world.source.states and world.target.states[VMID] is RunState.paused
     world.store.is_quorate = True
-    await recover_outgoing(world.desk)
+    await recover_outgoing(world.outgoing)
     assert world.is_at_target() and world.is_clean()
     assert not world.source_disks.volumes and world.target_disks.volumes
     assert "lock" not in world.store.text(THERE)
@@ -458,7 +458,7 @@ async def test_restarted_source_rolls_back_unfinished_migration(tmp_path: Path) 
         await gate.wait()
 
     world.carry = hang  # type: ignore[assignment]
-    task = asyncio.ensure_future(migrate_guest(world.desk, FakeHandle(), WISH))
+    task = asyncio.ensure_future(migrate_guest(world.outgoing, FakeHandle(), SPEC))
     await asyncio.sleep(0.01)
     task.cancel()  # a fake handle does not roll back, simulating an agent crash
     await asyncio.gather(task, return_exceptions=True)
@@ -467,7 +467,7 @@ async def test_restarted_source_rolls_back_unfinished_migration(tmp_path: Path) 
     again.load()
     assert [departure.target for departure in again.departures()] == ["n2"]
     assert again.is_moving(VMID)
-    await recover_outgoing(world.desk)
+    await recover_outgoing(world.outgoing)
     assert world.is_at_source() and world.is_clean()
     assert world.store.text(HERE) == SHARED
 
@@ -604,9 +604,9 @@ async def test_unobserved_source_exit_discards_possibly_stale_copy(tmp_path: Pat
         raise asyncio.CancelledError
 
     world.carry = die
-    await asyncio.gather(migrate_guest(world.desk, FakeHandle(), WISH), return_exceptions=True)
+    await asyncio.gather(migrate_guest(world.outgoing, FakeHandle(), SPEC), return_exceptions=True)
     assert world.target.states[VMID] is RunState.paused
-    await recover_outgoing(world.desk)
+    await recover_outgoing(world.outgoing)
     assert not world.target.states and not world.source.states
     assert world.store.text(HERE) == SHARED and world.is_clean()
 
@@ -615,7 +615,7 @@ async def test_fresh_start_clears_migration_marker(tmp_path: Path) -> None:
     world = World(tmp_path)
     world.source.states.clear()
     world.mark("an-old-one")
-    await start_guest(world.desk.host, FakeHandle(), VMID)
+    await start_guest(world.outgoing.host, FakeHandle(), VMID)
     assert world.store.text(HERE) == SHARED
 
 
@@ -635,8 +635,8 @@ async def test_a_container_moves_by_restart_on_shared_storage(tmp_path: Path) ->
     world.store.entries.clear()
     here, there = "nodes/n1/lxc/100.conf", "nodes/n2/lxc/100.conf"
     world.store._put(here, b"rootfs: shared:100/subvol-100-disk-0.subvol\n", placed=True)
-    wish = MigrationSpec(VMID, NodeName("n2"), restart=True)
-    assert await run(world, tmp_path, wish) == (TaskState.ok, "")
+    spec = MigrationSpec(VMID, NodeName("n2"), restart=True)
+    assert await run(world, tmp_path, spec) == (TaskState.ok, "")
     assert world.source.calls[0] == "shutdown 100 60"
     assert world.store.text(there) == "rootfs: shared:100/subvol-100-disk-0.subvol\n"
     assert world.steps == ["start"] and not world.source.states

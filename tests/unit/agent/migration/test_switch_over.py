@@ -15,7 +15,7 @@ from agent.migration.task import migrate_guest
 from agent.tasks import TaskState
 from kvorum.errors import KvorumError, NoQuorum, Refused
 
-from .test_source_and_target import HERE, LOCAL, SHARED, THERE, VMID, WISH, World, run
+from .test_source_and_target import HERE, LOCAL, SHARED, SPEC, THERE, VMID, World, run
 from support.guest_fakes import FakeDriver, FakeHandle, fake_host
 
 VOLUME = "local:100/vm-100-disk-0.qcow2"
@@ -55,9 +55,9 @@ async def crash_at(world, tmp_path, owner, name, *, after=False):
 
     setattr(owner, name, crash)
     with pytest.raises(Crash):
-        await migrate_guest(world.desk, FakeHandle(), WISH)
+        await migrate_guest(world.outgoing, FakeHandle(), SPEC)
     setattr(owner, name, original)
-    world.source_records = world.desk.records = MigrationRecords(tmp_path / "out")
+    world.source_records = world.outgoing.records = MigrationRecords(tmp_path / "out")
     world.target_records = world.arrivals.records = MigrationRecords(tmp_path / "in")
     world.source_records.load()
     world.target_records.load()
@@ -114,7 +114,7 @@ async def test_the_reported_pause_ends_at_the_resume(tmp_path, monkeypatch):
 
     monkeypatch.setattr("agent.migration.source.time", type("Clock", (), {"monotonic": lambda: now[0]}))
     world.carry, world.store.write, world.arrivals.wall = carry, slow_write, lambda: 1000 + now[0]
-    await migrate_guest(world.desk, handle, WISH)
+    await migrate_guest(world.outgoing, handle, SPEC)
     assert "the guest was paused for 40 ms" in handle.lines
 
 
@@ -134,7 +134,7 @@ async def test_memory_survives_a_source_agent_that_dies_before_its_request(tmp_p
         world.source.states[VMID] = RunState.running
     await recover_incoming(world.arrivals)
     assert world.target.states[VMID] is RunState.paused, "the target cannot know that the source has ended"
-    await recover_outgoing(world.desk)
+    await recover_outgoing(world.outgoing)
     assert world.is_at_target() and world.is_clean() and not world.source_disks.volumes
 
 
@@ -142,7 +142,7 @@ async def test_recovery_waits_for_libvirt_to_finish_its_job(tmp_path):
     world = World(tmp_path)
     await crash_at(world, tmp_path, world, "finish")
     world.source.states[VMID], world.is_job_active = RunState.paused, True
-    await recover_outgoing(world.desk)
+    await recover_outgoing(world.outgoing)
     assert world.source.states == world.target.states == {VMID: RunState.paused}
 
 
@@ -155,7 +155,7 @@ async def test_the_target_finishes_alone_after_both_agents_die(tmp_path, call, a
         await world.abort(world.target_records.arrivals()[0].migration_id)
     await recover_incoming(world.arrivals)
     assert world.is_at_target() and world.store.text(THERE) == LOCAL
-    await recover_outgoing(world.desk)
+    await recover_outgoing(world.outgoing)
     assert world.is_clean() and world.target_disks.volumes and not world.source_disks.volumes
 
 
@@ -197,7 +197,7 @@ async def test_the_source_frees_its_volumes_after_the_target_lost_power(tmp_path
     await crash_at(world, tmp_path, world.store, "move", after=True)
     world.target.states.clear()
     await recover_incoming(world.arrivals)
-    await recover_outgoing(world.desk)
+    await recover_outgoing(world.outgoing)
     assert world.store.text(THERE) == LOCAL.replace("disk-0", "disk-1")
     assert world.is_clean() and not world.source_disks.volumes and len(world.target_disks.volumes) == 2
 
@@ -209,7 +209,7 @@ async def test_the_task_fails_if_the_guest_stops_on_the_target(tmp_path):
         world.target.states.clear()
 
     world.arrivals.resume = crash
-    assert await run(world, tmp_path, WISH) == (TaskState.failed, "guest 100 moved to n2 but stopped there; start it")
+    assert await run(world, tmp_path, SPEC) == (TaskState.failed, "guest 100 moved to n2 but stopped there; start it")
     assert world.is_clean() and world.store.text(THERE) == SHARED
 
 
