@@ -20,6 +20,10 @@ export const onlineNodes = computed(() =>
 );
 /** One entry for each storage on each node. */
 export const storages = computed(() => ofType<Storage>("storage").sort((a, b) => compareText(a.id, b.id)));
+/** Changes only when a storage becomes available or unavailable. */
+export const availableStorages = computed(() =>
+  storages.value.flatMap(({ id, status }) => (status === "available" ? [id] : [])).join(),
+);
 
 export const guestPath = (guest: Guest) => url`/nodes/${guest.node}/${guest.type}/${guest.vmid}`;
 export const guestLabel = (guest: Guest) => `${guest.type === "qemu" ? "VM" : "CT"} ${guest.vmid} (${guest.name})`;

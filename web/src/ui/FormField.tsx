@@ -1,6 +1,7 @@
 import { useEffect, useId, useRef, useState } from "preact/hooks";
 import { useQuery } from "@/api";
 import { dateTime, splitList } from "@/lib/format";
+import { availableStorages } from "@/state";
 import { classes } from "./Button";
 import { type Field, isBlank, isChecked, type Values } from "./fields";
 
@@ -165,7 +166,8 @@ export function FormField({ field, values, error, hidden, onChange }: FieldProps
   const loader = typeof options === "function" ? options : undefined;
   const key = JSON.stringify(dependsOn.map((name) => values[name]));
   const checkedKey = useRef(key);
-  const query = useQuery(loader ? key : null, async () => loader?.(values), { live: false });
+  // Storage and volume choices also depend on which storages have reported their status.
+  const query = useQuery(loader ? key + availableStorages.value : null, async () => loader?.(values), { live: false });
   const loaded = Array.isArray(options) ? options : query.data;
   const choices = (loaded ?? []).map((option) =>
     typeof option === "string" ? { value: option, label: option } : option,
