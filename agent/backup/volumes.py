@@ -1,6 +1,5 @@
 """Access to guest volumes for the worker: VM disks by address, and container volumes through GNU tar."""
 
-import asyncio
 import fnmatch
 import re
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
@@ -8,9 +7,9 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path, PurePosixPath
 
-from agent.host.pipeline import Stage, run_pipeline
+from agent.host.pipeline import Stage
 from agent.hypervisors.lxc.identity import IdMap, host_ids, is_unprivileged
-from agent.storage import images
+from agent.storage import nbd_server
 from agent.storage.filesystem import TAR_OPTIONS
 from agent.storage.sources import FileSource, Source
 from kvorum.config import GuestConfig
@@ -31,21 +30,8 @@ async def disk_address(
     if isinstance(source, FileSource) and image_format == "raw":
         yield {"path": str(source.path)}
         return
-    socket, ready = space.private / f"{key}.nbd", space.private / f"{key}.pid"
-    command = ["qemu-nbd", "--persistent", f"--socket={socket}", f"--pid-file={ready}"]
-    command += ["--cache=writeback", "--discard=unmap"] if is_writable else ["--read-only"]
-    # The server is idle while other disks are copied.
-    stage = Stage([*command, *images.qemu_options(source, image_format)])
-    server = asyncio.create_task(run_pipeline([stage], stall_s=1e9))
-    try:
-        while not ready.exists() and not server.done():
-            await asyncio.wait([server], timeout=0.02)
-        if server.done():
-            server.result()
+    async with nbd_server.serve(socket := space.private / f"{key}.nbd", source, image_format, is_writable=is_writable):
         yield {"socket": str(socket), "export": ""}
-    finally:
-        server.cancel()
-        await asyncio.gather(server, return_exceptions=True)
 
 
 def tar_creator(

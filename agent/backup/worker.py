@@ -15,10 +15,10 @@ from io import BufferedReader
 from pathlib import Path
 from typing import Any, cast
 
+from agent.host.disk_io import FileDisk, NbdDisk
 from kvorum.errors import KvorumError
 
 from . import tar_stream, vma
-from .disks import FileDisk, NbdDisk
 
 PROGRESS = "progress: "
 # The `path` of a raw file, or the `socket` and `export` of an NBD server.

@@ -75,10 +75,18 @@ class NbdDisk:
     def clear(self, on_progress: Callable[[], None]) -> None:
         """Make the whole disk read as zeros."""
         for offset in range(0, self.size, _RANGE_MAX):
-            if not self.is_hole(offset, length := min(_RANGE_MAX, self.size - offset)):
-                self._request(_WRITE_ZEROES, offset, length)
-                self._reply(offset)
+            self.zero(offset, min(_RANGE_MAX, self.size - offset))
             on_progress()
+
+    def zero(self, offset: int, length: int) -> None:
+        """Make a range read as zeros. It must not have been written through this connection."""
+        for start in range(offset, offset + length, _RANGE_MAX):
+            if not self.is_hole(start, count := min(_RANGE_MAX, offset + length - start)):
+                self._request(_WRITE_ZEROES, start, count)
+                self._reply(start)
+
+    def close(self) -> None:
+        self._socket.close()
 
     def flush(self) -> None:
         self._request(_FLUSH, 0, 0)
