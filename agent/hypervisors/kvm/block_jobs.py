@@ -11,6 +11,7 @@ import libvirt
 
 from agent.hypervisors.capabilities import Progress
 from agent.hypervisors.driver import Guest, Volume
+from agent.storage.sources import BlockSource
 from kvorum.errors import CommandFailed, NotFound
 from kvorum.ids import Vmid
 
@@ -45,7 +46,13 @@ class KvmBlockJobs(LiveDomains):
         await self._define_secrets(targets.values())
         try:
             for key, name in names.items():
-                xml, flags = text_of(_disk(targets[key])), libvirt.VIR_DOMAIN_BLOCK_COPY_REUSE_EXT
+                disk = _disk(targets[key])
+                if not switch and isinstance(targets[key].source, BlockSource):
+                    # QEMU needs equal sizes, and block storages round them up.
+                    capacity = (await self._domain(guest.vmid, methodcaller("blockInfo", name)))[0]
+                    part = element("slice", {"type": "storage", "offset": "0", "size": str(capacity)})
+                    disk.findall("source")[0].append(element("slices", {}, part))
+                xml, flags = text_of(disk), libvirt.VIR_DOMAIN_BLOCK_COPY_REUSE_EXT
                 await self._change(guest.vmid, methodcaller("blockCopy", name, xml, parameters, flags))
             await self._wait_for_mirrors(guest.vmid, names, progress)
             await self._change(guest.vmid, finish)
