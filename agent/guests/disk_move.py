@@ -19,7 +19,7 @@ from kvorum.ids import Vmid, Volid, parse_volid
 
 from .context import OperationContext, needs_path, resolve
 from .disk_config import parse_disk, size_of
-from .disk_operations import block_jobs, find_disk, grow, is_in_use
+from .disk_operations import block_jobs, find_disk, grow_for_mirror, is_in_use
 from .inventory import GuestFile
 from .rate_limits import copy_limit
 from .volume_access import uses_of
@@ -107,9 +107,7 @@ async def _mirror(
 ) -> None:
     storages, (disk, old) = await host.storages(), find_disk(file, key)
     if (size := await storages.size(new)) > await storages.size(old):
-        # QEMU mirrors only between disks of equal size.
-        handle.log(f"growing {key} to {render_size(size)}, the allocation size on the target")
-        await grow(host, handle, file, key, size)
+        file = await grow_for_mirror(host, handle, file, key, size)
     arguments = {"vmid": str(file.vmid), "key": key, "volid": new, "pid": str((await host.observe(file)).pid)}
     handle.undo(lambda: settle_move(host, arguments), UndoStep(kind=SETTLE_MOVE, arguments=arguments))
     await host.rewrite(file, with_unused(file.config, new), reason=f"begin moving {key}")

@@ -135,6 +135,19 @@ async def grow(host: OperationContext, handle: TaskHandle, file: GuestFile, key:
     return size_bytes
 
 
+async def grow_for_mirror(
+    host: OperationContext, handle: TaskHandle, file: GuestFile, key: str, size_bytes: int
+) -> GuestFile:
+    """Grow a running VM's disk to the size of its copy, and return the updated config. QEMU needs equal sizes."""
+    handle.log(f"growing {key} to {render_size(size_bytes)}, the allocation size on the target")
+    size = render_size(await grow(host, handle, file, key, size_bytes))
+
+    def edit(config: GuestConfig) -> GuestConfig:
+        return config.set(key, parse_disk(key, config[key]).render(size=size))
+
+    return await host.change(file, edit, reason=f"resize {key}")
+
+
 async def is_in_use(host: OperationContext, file: GuestFile, key: str) -> bool:
     return not key.startswith("unused") and (await host.observe(file)).state is not RunState.stopped
 

@@ -80,6 +80,7 @@ class RemoteTarget:
             has_volumes=answer.volumes,
             formats=dict(answer.formats),
             disk_xml=dict(answer.disk_xml),
+            sizes=dict(answer.sizes),
         )
 
     async def _prepare(self, request: Any) -> Any:
@@ -143,6 +144,7 @@ class RemoteTarget:
                         update=step.is_update,
                         partial=step.is_partial,
                         snapshot=step.snapshot,
+                        raw=step.is_raw,
                     )
                 )
                 async for chunk in chunks:

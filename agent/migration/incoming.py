@@ -20,6 +20,7 @@ from agent.replication.selection import replicated_volumes
 from agent.storage import Storages
 from agent.storage.driver import SnapshotMethod
 from agent.storage.filesystem import mounted
+from agent.storage.nbd_server import raw_content
 from agent.storage.sources import local_path
 from agent.tasks.queue_state import AccessMode
 from kvorum.errors import AlreadyExists, KvorumError, NotFound, Refused
@@ -72,8 +73,6 @@ def _placement(storages: Storages, file: GuestFile, offer: MigrationDiskSpec) ->
         raise Refused(f"storage '{storage}' needs a size, which {offer.volid} lacks; move it to an image first")
     storages.check_allocation(storage, offer.size_bytes, image_format, content_of(file.kind))
     if offer.has_snapshots:
-        if image_format != offer.format and not is_archive(offer.format, image_format):
-            raise Refused(f"storage '{storage}' does not support {offer.format}, so the snapshots would be lost")
         example = Volid(f"{storage}:{storages.volume_name(storage, file.vmid, 'disk-0', image_format)}")
         if storages.snapshot_method(example) is SnapshotMethod.none:
             raise Refused(f"storage '{storage}' does not support snapshots, so they would be lost")
@@ -140,6 +139,9 @@ async def receive_volume(
             if is_archive(arrival.streamed[source], storages.format(volid)):
                 async with mounted(storages, volid) as path:
                     await write_directory(path, chunks, is_update=step.is_update)
+            elif step.is_raw:
+                async with raw_content(storages, volid, is_writable=True) as path:
+                    await write_image(path, chunks, is_update=step.is_update)
             else:
                 async with storages.opened(volid, local=True) as opened:
                     await write_image(local_path(opened), chunks, is_update=step.is_update)

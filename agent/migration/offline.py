@@ -67,7 +67,7 @@ async def move_stopped(
     if offers:
         context.records.save(departure)
         handle.undo(lambda: _undo_copy(context, departure))
-    senders = [volume_sender(context, handle, file, offer, spec=spec, prepared=prepared) for offer in offers]
+    senders = [volume_sender(context, handle, offer, spec, prepared) for offer in offers]
     if is_restart:
         senders = await _precopy(file, senders)
         handle.leave(reboot_continuation(file, await host.observe(file), timeout_s=spec.shutdown_timeout_s))

@@ -89,7 +89,7 @@ def plan_migration(
         for disk in attached
         if mode is MigrationMode.live and disk.volid in local and not disk.is_cdrom and disk.key not in _STATE_KEYS
     ]
-    if found := _obstacles(file, mode, local, copied, spec):
+    if found := _obstacles(file, mode, local, spec):
         raise Refused(f"cannot migrate guest {file.vmid} to {spec.target}: {'; '.join(found)}")
     if copied and not spec.with_local_disks:
         names = ", ".join(f"{disk.key} ({disk.volume})" for disk in copied)
@@ -128,9 +128,7 @@ def _mode(file: GuestFile, state: RunState, spec: MigrationSpec) -> MigrationMod
     return MigrationMode.restart
 
 
-def _obstacles(
-    file: GuestFile, mode: MigrationMode, local: Mapping[Volid, Disk], copied: list[Disk], spec: MigrationSpec
-) -> list[str]:
+def _obstacles(file: GuestFile, mode: MigrationMode, local: Mapping[Volid, Disk], spec: MigrationSpec) -> list[str]:
     """Return the reasons against a migration that do not depend on the target's resources."""
     # An unreadable line may name a volume, which would be left behind.
     found = [str(error) for error in file.config.errors]
@@ -144,8 +142,6 @@ def _obstacles(
     ]
     if mode is MigrationMode.live:
         found += [f"{key}: a PCI device cannot migrate live" for key in file.config if key.startswith("hostpci")]
-    if copied and file.config.snapshots:
-        found.append("snapshots of local disks cannot migrate live; shut the VM down or delete them")
     return found
 
 

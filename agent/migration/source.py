@@ -21,6 +21,7 @@ import msgspec
 
 from agent.guests.context import OperationContext
 from agent.guests.disk_config import used_disks
+from agent.guests.disk_operations import grow_for_mirror
 from agent.guests.inventory import GuestFile, GuestKind, guest_path
 from agent.guests.migration_lock import arrived, is_arrived, pending, released, require_marks
 from agent.guests.power import check_lease, start_now
@@ -82,6 +83,8 @@ class PreparedTarget:
     formats: Mapping[str, str] = field(default_factory=dict)
     # By config key: a <disk> element with the type, format and source of the allocated volume.
     disk_xml: Mapping[str, str] = field(default_factory=dict)
+    # The size of each allocated volume of a running VM, by source volume ID.
+    sizes: Mapping[str, int] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -213,7 +216,8 @@ async def move_live(
         if spec.network and not prepared.has_volumes:
             handle.warn(f"{spec.target} runs an older version, so the cluster network is used")
         context.records.save(departure)
-        await send_volumes(context, handle, file, offers, spec=spec, prepared=prepared)
+        file = await _match_sizes(context.host, handle, file, offers, prepared)
+        await _send_volumes(context, handle, offers, spec, prepared)
         ports = ", ".join(str(port) for port in (prepared.memory_port, prepared.disk_port) if port)
         handle.log(f"{spec.target} is listening on {prepared.address}, port {ports}")
         file = await _mark_pending(context.host, file, departure.migration_id)
@@ -311,37 +315,49 @@ async def prepare_target(
 
 def require_support(spec: MigrationSpec, offers: Sequence[MigrationDiskSpec], prepared: PreparedTarget) -> None:
     """Raise Refused if the target is too old for part of the request, which it has then ignored."""
-    if not prepared.has_volumes and (spec.storage_map or any(offer.is_streamed for offer in offers)):
+    if not prepared.has_volumes and (spec.storage_map or any(one.is_streamed or one.has_snapshots for one in offers)):
         raise Refused(f"{spec.target} runs a version that cannot receive these volumes", remedy="upgrade it first")
 
 
-async def send_volumes(
-    context: SourceContext,
+async def _match_sizes(
+    host: OperationContext,
     handle: TaskHandle,
     file: GuestFile,
     offers: Sequence[MigrationDiskSpec],
-    *,
+    prepared: PreparedTarget,
+) -> GuestFile:
+    """Grow the disks whose size the target has rounded up, because QEMU copies only between equal sizes."""
+    larger = {one.key: one for one in offers if prepared.sizes.get(one.volid, 0) > one.size_bytes}
+    if efi := larger.get("efidisk0"):
+        raise Refused(
+            f"efidisk0 would grow on storage '{efi.storage}', which is not possible while the VM runs",
+            remedy="shut the VM down first",
+        )
+    for key, offer in larger.items():
+        if not offer.is_streamed:
+            file = await grow_for_mirror(host, handle, file, key, prepared.sizes[offer.volid])
+    return file
+
+
+async def _send_volumes(
+    context: SourceContext,
+    handle: TaskHandle,
+    offers: Sequence[MigrationDiskSpec],
     spec: MigrationSpec,
     prepared: PreparedTarget,
 ) -> None:
+    """Send what QEMU does not: a running VM's other volumes, and the snapshots of its disks."""
     for offer in offers:
-        if offer.needs_stream(is_live=bool(prepared.memory_port)):
-            await volume_sender(context, handle, file, offer, spec=spec, prepared=prepared).finish()
+        if offer.needs_stream(is_live=True):
+            sender = volume_sender(context, handle, offer, spec, prepared)
+            await (sender.prepare_mirror() if offer.is_sent_by_qemu(is_live=True) else sender.finish())
 
 
 def volume_sender(
-    context: SourceContext,
-    handle: TaskHandle,
-    file: GuestFile,
-    offer: MigrationDiskSpec,
-    *,
-    spec: MigrationSpec,
-    prepared: PreparedTarget,
+    context: SourceContext, handle: TaskHandle, offer: MigrationDiskSpec, spec: MigrationSpec, prepared: PreparedTarget
 ) -> VolumeSender:
     transmit = partial(context.target(spec.target).send_volume, prepared.migration_id, offer.volid)
-    return VolumeSender(
-        context.host, handle, file, offer, prepared.formats[offer.volid], transmit, spec.bandwidth_limit
-    )
+    return VolumeSender(context.host, handle, offer, prepared.formats[offer.volid], transmit, spec.bandwidth_limit)
 
 
 async def _transfer(

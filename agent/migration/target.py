@@ -146,7 +146,7 @@ async def _allocate_resources(
         source_generation=file.generation,
     )
     context.open[migration_id] = AsyncExitStack()
-    disks = {}
+    disks, sizes = {}, {}
     try:
         context.records.save(arrival)
         for offer in guest.disks:
@@ -157,6 +157,7 @@ async def _allocate_resources(
         if guest.is_live:
             active = await activate_guest(replace(file, text=config), storages)
             disks = {one.key: disk_xml(one) for one in active.volumes if one.volid in arrival.renamed.values()}
+            sizes = {old: await storages.size(Volid(new)) for old, new in arrival.renamed.items()}
             await context.prepare_driver(active)
             connecting = asyncio.ensure_future(_connect_early(context, migration_id, replace(file, text=config)))
             context.open[migration_id].callback(connecting.cancel)
@@ -176,6 +177,7 @@ async def _allocate_resources(
         has_volumes=True,
         formats=formats,
         disk_xml=disks,
+        sizes=sizes,
     )
 
 

@@ -1,23 +1,26 @@
 """Reading and writing a volume as a stream of chunks, in one or more passes.
 
-An image is copied byte for byte, which preserves qcow2 snapshots, and zeros are sent as a length. A container's
-directory is copied as a tar archive. A later pass sends only what differs from the previous one.
+An image is read from a file, a block device or an NBD socket, and zeros are sent as a length. A container's directory
+is copied as a tar archive. A later pass sends only what differs from the previous one.
 """
 
 import asyncio
 import contextlib
 import errno
 import hashlib
+import itertools
 import os
 import stat
 import tempfile
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Collection
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import BinaryIO
 
 from agent.host.commands import run
+from agent.host.disk_io import NbdDisk
 from agent.storage import images
 from agent.storage.filesystem import TAR_OPTIONS
 from kvorum.errors import CommandFailed, InvalidInput
@@ -51,6 +54,8 @@ class Listing:
 
 # `bytes` is data, and `int` a number of zero bytes.
 Chunk = bytes | int | Unchanged | Listing
+# Takes an offset and a length, and returns the data, or the length if it is all zeros.
+_BlockReader = Callable[[int, int], bytes | int]
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +66,8 @@ class CopyPass:
     is_partial: bool = False
     # The target takes a snapshot with this name after the pass.
     snapshot: str = ""
+    # The stream is the disk as its guest sees it, not the image file.
+    is_raw: bool = False
 
 
 def length(chunk: Chunk) -> int:
@@ -77,23 +84,23 @@ class ImageReader:
         self._digests = bytearray()
 
     async def read(self, path: Path, *, is_partial: bool = False) -> AsyncGenerator[Chunk, None]:
-        stream = await asyncio.to_thread(lambda: path.open("rb"))
+        opened = contextlib.ExitStack()
         try:
-            offset, size = 0, await asyncio.to_thread(_size, stream)
+            offset, (size, read_block) = 0, await asyncio.to_thread(_open_for_reading, path, opened)
             del self._digests[-(-size // CHUNK_BYTES) * _DIGEST_BYTES :]
             needs_digests = is_partial or bool(self._digests)
             while offset < size:
-                for chunk in await asyncio.to_thread(self._read_run, stream.fileno(), offset, size, needs_digests):
+                for chunk in await asyncio.to_thread(self._read_run, read_block, offset, size, needs_digests):
                     offset += length(chunk)
                     yield chunk
         finally:
-            await asyncio.to_thread(stream.close)
+            await asyncio.to_thread(opened.close)
 
-    def _read_run(self, descriptor: int, offset: int, size: int, needs_digests: bool) -> list[Chunk]:
+    def _read_run(self, read_block: _BlockReader, offset: int, size: int, needs_digests: bool) -> list[Chunk]:
         """Return the chunks up to and including the next data, with equal neighbours merged."""
         chunks, deadline = list[Chunk](), time.monotonic() + _RUN_S
         for start in range(offset, size, CHUNK_BYTES):
-            block = _read_block(descriptor, start, min(CHUNK_BYTES, size - start))
+            block = read_block(start, min(CHUNK_BYTES, size - start))
             chunk: Chunk = Unchanged(length(block)) if needs_digests and self._is_unchanged(start, block) else block
             if chunks and type(chunks[-1]) is type(chunk):
                 total = length(chunks.pop()) + length(chunk)
@@ -108,6 +115,21 @@ class ImageReader:
         place = slice(start := offset // CHUNK_BYTES * _DIGEST_BYTES, start + _DIGEST_BYTES)
         previous, self._digests[place] = self._digests[place], digest[:_DIGEST_BYTES]
         return previous == self._digests[place]
+
+
+def _open_for_reading(path: Path, opened: contextlib.ExitStack) -> tuple[int, _BlockReader]:
+    if path.is_socket():
+        disk = opened.enter_context(contextlib.closing(NbdDisk(str(path), "")))
+        return disk.size, partial(_read_nbd_block, disk)
+    stream = opened.enter_context(path.open("rb"))
+    return _size(stream), partial(_read_block, stream.fileno())
+
+
+def _read_nbd_block(disk: NbdDisk, offset: int, count: int) -> bytes | int:
+    if disk.is_hole(offset, count):
+        return count
+    disk.read(offset, memoryview(data := bytearray(count)))
+    return count if data == bytes(count) else bytes(data)
 
 
 def _size(stream: BinaryIO) -> int:
@@ -132,7 +154,10 @@ def _read_block(descriptor: int, offset: int, count: int) -> bytes | int:
 
 
 async def write_image(path: Path, chunks: AsyncIterator[Chunk], *, is_update: bool = False) -> None:
-    """Replace or update the content of a file or block device, and flush it."""
+    """Replace or update the content of a file, block device or NBD export, and flush it."""
+    if await asyncio.to_thread(path.is_socket):
+        await _write_export(path, chunks, is_update=is_update)
+        return
     stream = await asyncio.to_thread(lambda: path.open("r+b"))
     try:
         is_file = stat.S_ISREG((await asyncio.to_thread(path.stat)).st_mode)
@@ -141,8 +166,7 @@ async def write_image(path: Path, chunks: AsyncIterator[Chunk], *, is_update: bo
         # A file reads as zeros beyond its end.
         offset, end = 0, (await asyncio.to_thread(path.stat)).st_size if is_file else 2**63
         async for chunk in chunks:
-            if isinstance(chunk, Listing) or (isinstance(chunk, Unchanged) and not is_update):
-                raise InvalidInput("unexpected chunk in an image stream")
+            _check_image_chunk(chunk, is_update=is_update)
             if isinstance(chunk, bytes):
                 await asyncio.to_thread(_write_changed, stream, chunk)
             elif isinstance(chunk, int):
@@ -157,6 +181,35 @@ async def write_image(path: Path, chunks: AsyncIterator[Chunk], *, is_update: bo
         await asyncio.to_thread(os.fsync, stream.fileno())
     finally:
         await asyncio.to_thread(stream.close)
+
+
+def _check_image_chunk(chunk: Chunk, *, is_update: bool) -> None:
+    if isinstance(chunk, Listing) or (isinstance(chunk, Unchanged) and not is_update):
+        raise InvalidInput("unexpected chunk in an image stream")
+
+
+async def _write_export(socket: Path, chunks: AsyncIterator[Chunk], *, is_update: bool) -> None:
+    with contextlib.closing(await asyncio.to_thread(NbdDisk, str(socket), "")) as disk:
+        offset = 0
+        async for chunk in chunks:
+            _check_image_chunk(chunk, is_update=is_update)
+            if isinstance(chunk, bytes):
+                await asyncio.to_thread(_write_sparse, disk, offset, chunk)
+            elif isinstance(chunk, int):
+                await asyncio.to_thread(disk.zero, offset, chunk)
+            offset += length(chunk)
+        await asyncio.to_thread(disk.flush)
+
+
+def _write_sparse(disk: NbdDisk, offset: int, data: bytes) -> None:
+    blocks = (data[start : start + _BLOCK_BYTES] for start in range(0, len(data), _BLOCK_BYTES))
+    for is_zero, group in itertools.groupby(blocks, lambda block: block == bytes(len(block))):
+        part = b"".join(group)
+        if is_zero:
+            disk.zero(offset, len(part))
+        else:
+            disk.write(offset, memoryview(part))
+        offset += len(part)
 
 
 def _write_changed(stream: BinaryIO, data: bytes) -> None:

@@ -9,15 +9,15 @@ from dataclasses import dataclass, field, replace
 from agent.guests.context import OperationContext
 from agent.guests.disk_config import size_of
 from agent.guests.inventory import GuestFile
-from agent.guests.volume_allocation import copy_volume
 from agent.storage import Storages, images
 from agent.storage.filesystem import mounted
+from agent.storage.nbd_server import raw_content
 from agent.storage.sources import local_path
 from agent.tasks import TaskHandle
 from kvorum.errors import CommandFailed, NotFound, Refused
 from kvorum.ids import Volid
 
-from .preflight import MigrationMode, MigrationPlan, MigrationSpec
+from .preflight import MigrationPlan, MigrationSpec
 from .volume_stream import Chunk, CopyPass, DirectoryReader, ImageReader, length
 
 _PROGRESS_S = 2.0
@@ -37,12 +37,16 @@ class MigrationDiskSpec:
     is_streamed: bool = False
     has_snapshots: bool = False
     is_base: bool = False
-    # The snapshots that the image does not contain, oldest first. Known only to the source.
+    # Oldest first. Known only to the source.
     snapshots: tuple[str, ...] = ()
 
+    def is_sent_by_qemu(self, *, is_live: bool) -> bool:
+        """Return whether QEMU sends the current content. A running VM's TPM state travels with its memory."""
+        return not self.is_streamed or (is_live and self.key == "tpmstate0")
+
     def needs_stream(self, *, is_live: bool) -> bool:
-        """Return whether the agents send the content. A running VM's TPM state travels with its memory."""
-        return self.is_streamed and not (is_live and self.key == "tpmstate0")
+        """Return whether the agents send the content or the snapshots."""
+        return self.has_snapshots or not self.is_sent_by_qemu(is_live=is_live)
 
 
 async def describe_volumes(
@@ -61,15 +65,11 @@ async def describe_volumes(
             continue
         image_format, is_base = storages.format(volid), storages.is_base(volid)
         snapshots = await _snapshots(file, storages, volid)
-        if snapshots and await _may_span_files(storages, volid):
-            obstacles.append(f"{disk.key}: the snapshots of a linked qcow2 clone cannot move; delete them")
-        if snapshots and disk.key == "tpmstate0" and plan.mode is MigrationMode.live:
-            obstacles.append(f"{disk.key}: its snapshots cannot migrate live; shut the VM down or delete them")
         if is_base and await storages.clones_of(volid):
             obstacles.append(f"{disk.key}: {volid} has linked clones on {file.node}")
         storage, is_streamed = spec.target_storage(volid), disk in plan.streamed
         offer = MigrationDiskSpec(disk.key, volid, image_format, size, storage, is_streamed, bool(snapshots), is_base)
-        offers.append(offer if image_format == "qcow2" else replace(offer, snapshots=snapshots))
+        offers.append(replace(offer, snapshots=snapshots))
     if obstacles:
         raise Refused(f"cannot migrate guest {file.vmid} to {spec.target}: {'; '.join(obstacles)}")
     return offers
@@ -83,11 +83,8 @@ async def _snapshots(file: GuestFile, storages: Storages, volid: Volid) -> tuple
     return tuple(dict.fromkeys(section.name for section in sections if section.name in names))
 
 
-async def _may_span_files(storages: Storages, volid: Volid) -> bool:
-    """Return whether a copy of the image's file could lack data. A volume ID need not name the image's base."""
-    if storages.format(volid) != "qcow2":
-        # A VMDK can be a descriptor with separate extent files.
-        return storages.format(volid) == "vmdk"
+async def _has_backing_file(storages: Storages, volid: Volid) -> bool:
+    """Return whether a qcow2 image depends on another one. A volume ID need not name the image's base."""
     async with storages.opened(volid) as source:
         return bool((await images.inspect(source, "qcow2")).backing_filename)
 
@@ -103,7 +100,6 @@ class VolumeSender:
 
     host: OperationContext
     handle: TaskHandle
-    file: GuestFile
     offer: MigrationDiskSpec
     target_format: str
     transmit: Callable[[AsyncIterator[Chunk], CopyPass], Awaitable[None]]
@@ -111,6 +107,8 @@ class VolumeSender:
     _image: ImageReader = field(default_factory=ImageReader)
     _directory: DirectoryReader = field(default_factory=DirectoryReader)
     _has_begun: bool = False
+    # A qcow2 image is copied as a file, with its snapshots inside.
+    _is_file_copy: bool = False
 
     async def precopy(self) -> None:
         """Send a volume that a running container is using. `finish` must follow after it has stopped."""
@@ -118,19 +116,30 @@ class VolumeSender:
         await self._send(is_running=True)
 
     async def finish(self) -> None:
+        if self.offer.format == self.target_format == "qcow2":
+            self._is_file_copy = not await _has_backing_file(await self.host.storages(), self.offer.volid)
         if not self._has_begun:
             await self._send_snapshots()
         await self._send()
         if self._directory.problem:
             self.handle.log(f"{self.offer.key}: the last pass was a full copy: {self._directory.problem}")
 
+    async def prepare_mirror(self) -> None:
+        """Send the snapshots of a volume that QEMU copies afterwards. It expects an empty volume of the current size."""
+
+        async def zeros() -> AsyncIterator[Chunk]:
+            yield self.offer.size_bytes
+
+        await self._send_snapshots()
+        await self.transmit(zeros(), CopyPass(is_raw=True))
+
     async def _send_snapshots(self) -> None:
         self.handle.log(f"copy {self.offer.volid} to storage {self.offer.storage}")
-        for snapshot in self.offer.snapshots:
+        for snapshot in () if self._is_file_copy else self.offer.snapshots:
             await self._send(snapshot)
 
     async def _send(self, snapshot: str = "", *, is_running: bool = False) -> None:
-        step = CopyPass(is_update=self._has_begun, is_partial=is_running or bool(snapshot), snapshot=snapshot)
+        step = CopyPass(self._has_begun, is_running or bool(snapshot), snapshot, is_raw=not self._is_file_copy)
         name = (
             f"snapshot {snapshot}" if snapshot else "pre-copy" if is_running else "last pass" if step.is_update else ""
         )
@@ -143,8 +152,7 @@ class VolumeSender:
 
     @contextlib.asynccontextmanager
     async def _read(self, step: CopyPass, *, is_running: bool) -> AsyncIterator[AsyncIterator[Chunk]]:
-        """Open a stream in the target's format. A conversion or a linked clone needs a temporary copy."""
-        storages, volid, file = await self.host.storages(), self.offer.volid, self.file
+        storages, volid = await self.host.storages(), self.offer.volid
         async with contextlib.AsyncExitStack() as stack:
             if is_archive(self.offer.format, self.target_format):
                 path = await stack.enter_async_context(mounted(storages, volid, step.snapshot, read_only=True))
@@ -155,13 +163,11 @@ class VolumeSender:
                     # Data that is only in the page cache would otherwise be left for the last pass.
                     async with mounted(storages, volid) as path:
                         await images.sync(path)
-                if self.offer.format != self.target_format or await _may_span_files(storages, volid):
-                    volid = await copy_volume(
-                        self.host, self.handle, volid, file.vmid, kind=file.kind, image_format=self.target_format
-                    )
-                    stack.push_async_callback(storages.free, volid)
-                source = await stack.enter_async_context(storages.opened(volid, step.snapshot, local=True))
-                chunks = self._image.read(local_path(source), is_partial=step.is_partial)
+                if step.is_raw:
+                    path = await stack.enter_async_context(raw_content(storages, volid, step.snapshot))
+                else:
+                    path = local_path(await stack.enter_async_context(storages.opened(volid)))
+                chunks = self._image.read(path, is_partial=step.is_partial)
             stack.push_async_callback(chunks.aclose)
             yield chunks
 

@@ -61,6 +61,7 @@ class MigrationService(migration_pb2_grpc.MigrationServiceServicer):
             volumes=made.has_volumes,
             formats=made.formats,
             disk_xml=made.disk_xml,
+            sizes=made.sizes,
         )
 
     async def CheckMigration(self, request: pb.CheckMigrationRequest, context: Any) -> pb.CheckMigrationResponse:  # noqa: N802
@@ -88,11 +89,8 @@ class MigrationService(migration_pb2_grpc.MigrationServiceServicer):
                 else:
                     yield request.data or request.zero_bytes
 
-        host, records, step = (
-            self._target.host,
-            self._target.records,
-            CopyPass(first.update, first.partial, first.snapshot),
-        )
+        host, records = self._target.host, self._target.records
+        step = CopyPass(first.update, first.partial, first.snapshot, first.raw)
         await incoming.receive_volume(host, records, first.migration_id, first.volid, chunks(), step=step)
         return pb.SendMigrationVolumeResponse()
 

@@ -208,11 +208,14 @@ def test_tuning_and_a_storage_map_apply(lab, client):
 def test_efi_tpm_and_cloud_init_volumes_move_live(lab, client):
     volumes = {"efidisk0": "local:1", "tpmstate0": "local:1,version=v2.0", "ide2": "local:cloudinit"}
     create_vm(client, 105, micro("local", memory="128", bios="ovmf", **volumes))
+    client.tasks.wait(client.snapshots.create(105, "first"))
     client.tasks.wait(client.guests.migrate(105, "n2", with_local_disks=True, target_storage="shared"))
     assert (place(client, 105), images(lab, "n1", 105)) == (("n2", "running"), [])
     assert all(client.guests.get(105).config[key].startswith("shared:") for key in volumes)
-    for operation in (client.guests.stop, client.guests.start, client.guests.stop):
+    for operation in (client.guests.stop, client.guests.start):
         client.tasks.wait(operation(105))
+    client.tasks.wait(client.snapshots.rollback(105, "first", start=True))
+    client.tasks.wait(client.guests.stop(105))
 
 
 @pytest.mark.soak
@@ -227,15 +230,17 @@ def test_hotplugged_devices_move_live(lab, client):
 
 
 @pytest.mark.soak
-def test_a_snapshot_with_memory_is_usable_after_a_move(lab, client):
-    create_vm(client, 151, micro("local", scsi1="local:0.01,format=qcow2"))
-    boot, count = beat_after(client, 151, 0)
-    client.tasks.wait(client.snapshots.create(151, "ram", with_ram=True))
-    client.tasks.wait(client.guests.stop(151))
-    lab.node("n2").run(["install", "-D", "/dev/null", "/var/lib/vz/images/151/vm-151-state-ram.raw"])
-    client.tasks.wait(client.guests.migrate(151, "n2"))
-    client.tasks.wait(client.snapshots.rollback(151, "ram"))
-    assert beat_after(client, 151, count)[0] == boot and not images(lab, "n1", 151)
+@pytest.mark.parametrize(("vmid", "is_live"), [(151, False), (152, True)], ids=["stopped", "live"])
+def test_a_snapshot_with_memory_is_usable_after_a_move(lab, client, vmid, is_live):
+    create_vm(client, vmid, micro("local", scsi1="local:0.01,format=qcow2"))
+    boot, count = beat_after(client, vmid, 0)
+    client.tasks.wait(client.snapshots.create(vmid, "ram", with_ram=True))
+    if not is_live:
+        client.tasks.wait(client.guests.stop(vmid))
+    lab.node("n2").run(["install", "-D", "/dev/null", f"/var/lib/vz/images/{vmid}/vm-{vmid}-state-ram.raw"])
+    client.tasks.wait(client.guests.migrate(vmid, "n2", with_local_disks=True))
+    client.tasks.wait(client.snapshots.rollback(vmid, "ram"))
+    assert beat_after(client, vmid, count)[0] == boot and not images(lab, "n1", vmid)
 
 
 @pytest.mark.soak

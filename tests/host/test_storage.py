@@ -1,15 +1,12 @@
 """The storage types that need kernel modules, against servers on the host itself and a Ceph cluster outside it."""
 
-import subprocess
-
 import pytest
 from proxmoxer import ResourceException
 
-import kvorum
 from kvorum.errors import KvorumError
-from kvorum.node import AGENT_SOCKET
 
 from host import guests
+from host.agent_tunnel import site_of
 from host.group import SUITE
 from host.machine import wait_for
 from support import storage_contract, storage_guests
@@ -63,16 +60,8 @@ def ceph(host, tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def site(host, tmp_path_factory):
-    """Connect to the agent through ssh, because the gateway and the CLI are expensive under emulation."""
-    socket = tmp_path_factory.mktemp("agent") / "socket"
-    ssh, *options = host.ssh
-    with subprocess.Popen([ssh, "-oControlPath=none", "-N", "-L", f"{socket}:{AGENT_SOCKET}", *options]) as tunnel:
-        try:
-            wait_for(socket.exists, "the tunnel")
-            with kvorum.connect(f"unix:{socket}", timeout_s=180) as client:
-                yield storage_guests.Site(client, host.run, "/srv/micro.raw", poll_s=1, grows_mounted=True)
-        finally:
-            tunnel.kill()
+    with site_of(host, tmp_path_factory.mktemp("agent") / "socket") as site:
+        yield site
 
 
 def configured(host):
@@ -139,6 +128,10 @@ def test_vm(host, site, provide, name):
 @pytest.mark.parametrize("name", TYPES)
 def test_container(site, provide, name):
     storage_guests.check_container(site, provide(name))
+
+
+def test_a_running_vm_is_cloned_to_whole_extents(site, provide):
+    storage_guests.check_live_clone(site, provide("lvmthin"))
 
 
 def test_a_confined_vm_runs_on_qemus_ceph_client(host, site, provide):

@@ -6,9 +6,10 @@ import pytest
 from proxmoxer import ResourceException
 
 from host import guests
+from host.agent_tunnel import site_of
 from host.group import IMAGE, ROOT, SUITE, Group, managed, output
 from host.machine import wait_for
-from support import storage_contract
+from support import storage_contract, storage_guests
 
 pytestmark = pytest.mark.skipif(SUITE != "bookworm", reason="only Debian 12 runs the tests with several hosts")
 
@@ -225,3 +226,24 @@ def test_container_operations(nodes):
         n1.finish(copy.status.start.post())
         assert guests.boot_id(n1, copies[1]) and n1.run(f"cat /tank/subvol-{copies[1]}-disk-0/file") == "new"
     assert datasets(n1, 503, "all") == []
+
+
+@pytest.fixture(scope="module")
+def site(nodes, tmp_path_factory):
+    """n1's agent. Both nodes also have the LVM-thin storage `thin`."""
+    n1, _ = nodes
+    if "thin" not in {row["storage"] for row in n1.api.storage.get()}:
+        for task in [one.node.disks.lvmthin.post(name="thin", device="/dev/vdc") for one in nodes]:
+            n1.finish(task)
+        n1.api.storage.post(storage="thin", type="lvmthin", vgname="thin", thinpool="thin", nodes="n1,n2")
+        n1.api.storage("tank").put(sparse=1)
+    with site_of(n1, tmp_path_factory.mktemp("agent") / "socket") as site:
+        yield site
+
+
+def test_a_vm_migrates_live_between_storage_types(site):
+    storage_guests.check_vm_migrations(site, [("n2", "thin"), ("n1", "thin"), ("n2", "tank"), ("n1", "local")])
+
+
+def test_a_container_migrates_between_storage_types(site):
+    storage_guests.check_container_migrations(site, [("n2", "thin"), ("n1", "tank")])

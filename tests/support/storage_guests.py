@@ -10,7 +10,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 
 import kvorum
-from kvorum.config.sizes import MIB
+from kvorum.config.sizes import MIB, render_size
 from kvorum.errors import NotFound
 from kvorum.v1.guest_pb2 import GUEST_KIND_CONTAINER, GUEST_KIND_VM, GUEST_STATE_STOPPED
 
@@ -18,6 +18,8 @@ from cluster.guest_lab import BUSYBOX, TEMPLATE, beats
 from support.storage_contract import PLAIN
 
 PATIENCE_S = 300
+# Not a multiple of any storage's allocation unit.
+ODD_SIZE = 61 * MIB + 4096
 
 
 @dataclass
@@ -180,3 +182,68 @@ def check_container(site, storage):
         site.finish(client.backups.restore(archive, copy, storage=storage, force=True, start=True))
         assert site.inside(copy, "cat /data") == "second"
         assert site.volid(copy, "rootfs").startswith(f"{storage}:")
+
+
+def check_live_clone(site, storage):
+    """Clone a running VM whose size is not a multiple of the storage's allocation unit."""
+    client, original, copy = site.client, site.original, site.copy
+    with site.guests(storage):
+        boot, _ = site.start_vm("local")
+        site.finish(client.disks.resize(original, "virtio0", ODD_SIZE))
+        site.finish(client.guests.clone(original, copy, full=True, storage=storage))
+        assert site.volid(copy, "virtio0").startswith(f"{storage}:") and site.stamp(copy)[0] == boot
+
+
+def _migrate(site, key, node, storage, **options):
+    client, vmid = site.client, site.original
+    source, before = client.guests.get(vmid).node, site.volid(vmid, key).partition(":")[0]
+    site.finish(upid := client.guests.migrate(vmid, node, target_storage=storage, **options))
+    print(*client.tasks.log(upid), sep="\n")
+    assert client.guests.get(vmid).node == f"nodes/{node}" and site.volid(vmid, key).startswith(f"{storage}:")
+    assert not client.volumes.list(before, node=source.removeprefix("nodes/"), vmid=vmid)
+
+
+def check_vm_migrations(site, route, *, is_live=True):
+    """Move a VM with a snapshot along (node, storage) pairs, from `local` back to the site's node."""
+    client, vmid = site.client, site.original
+    with site.guests(route[-1][1]):
+        boot, _ = site.start_vm("local", virtio0=f"local:0,import-from={site.micro},format=qcow2,discard=on")
+        site.finish(client.snapshots.create(vmid, "first"))
+        at_snapshot = site.beat(vmid)
+        site.finish(client.disks.resize(vmid, "virtio0", ODD_SIZE))
+        last = site.beat(vmid, after=at_snapshot)
+        if not is_live:
+            site.finish(client.guests.stop(vmid))
+        for node, storage in route:
+            _migrate(site, "virtio0", node, storage, with_local_disks=True)
+            volume = client.volumes.get(site.volid(vmid, "virtio0"), node=node)
+            assert volume.size_bytes >= ODD_SIZE
+            # RBD volumes and inactive LVM volumes are reported as fully used.
+            assert volume.used_bytes < ODD_SIZE // 2 or storage == "rbd" or not is_live, volume
+            if is_live:
+                assert f"size={render_size(volume.size_bytes)}" in client.guests.get(vmid).config["virtio0"]
+                last = site.beat(vmid, after=last)
+                assert last[0] == boot
+        if is_live:
+            site.finish(client.guests.stop(vmid))
+        stamp = site.stamp(vmid)
+        assert stamp[0] == boot and stamp[1] >= last[1] - 1
+        site.finish(client.snapshots.rollback(vmid, "first"))
+        stamp = site.stamp(vmid)
+        assert stamp[0] == boot and stamp[1] <= at_snapshot[1]
+
+
+def check_container_migrations(site, route):
+    """Move a running container with a snapshot along (node, storage) pairs, starting from `local`."""
+    client, vmid = site.client, site.original
+    with site.guests(route[-1][1]):
+        config = {**BUSYBOX, "rootfs": "local:0.03125", "unprivileged": "1"}
+        site.finish(client.guests.create(vmid, GUEST_KIND_CONTAINER, config, template=TEMPLATE, start=True))
+        site.inside(vmid, "echo start >/data")
+        site.finish(client.snapshots.create(vmid, "first"))
+        for node, storage in route:
+            site.inside(vmid, f"echo {storage} >>/data")
+            _migrate(site, "rootfs", node, storage, restart=True)
+        assert site.inside(vmid, "cat /data").split() == ["start", *(storage for _, storage in route)]
+        site.finish(client.snapshots.rollback(vmid, "first", start=True))
+        assert site.inside(vmid, "cat /data") == "start"

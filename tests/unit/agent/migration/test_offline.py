@@ -1,5 +1,6 @@
 """Stopped guests move with their volumes, between real directory storages."""
 
+import random
 import subprocess
 from dataclasses import replace
 
@@ -9,6 +10,7 @@ from agent.hypervisors.kvm.domain_disks import STATE_VOLUME
 from agent.migration.source_recovery import recover_outgoing
 from agent.migration.target_recovery import recover_incoming
 from agent.storage import Storages
+from agent.storage.transfer import export_file
 from agent.tasks import TaskState
 from kvorum.errors import CommandFailed, Unreachable
 
@@ -167,3 +169,27 @@ async def test_snapshots_outside_the_image_move_in_order(tmp_path):
     for snapshot, content in contents.items():
         async with there.opened(FIRST, snapshot) as source:
             assert source.path.read_bytes() == content
+
+
+@pytest.mark.parametrize("seed", range(3))
+async def test_a_linked_clone_arrives_with_the_content_of_each_snapshot(tmp_path, seed):
+    volid, rng = "local:100/vm-100-disk-0.qcow2", random.Random(seed)
+    sections = "".join(f"\n[s{number}]\nscsi0: {volid}\nsnaptime: {number}\n" for number in range(3))
+    world, here, there = await stopped_world(tmp_path, f"scsi0: {volid}\n{sections}")
+    content = bytearray(rng.randbytes(2 * MIB) + bytes(6 * MIB + 512))
+    here.path(original := await here.allocate("local", 900, len(content), "raw")).write_bytes(content)
+    await here.clone(await here.make_base(original), 100)
+    contents = {}
+    for snapshot in ("s0", "s1", "s2", ""):
+        for _ in range(4):
+            start, count, byte = rng.randrange(3 * MIB), rng.randrange(1, MIB), rng.choice([0, rng.randrange(256)])
+            content[start : start + count] = bytes([byte]) * count
+            subprocess.run(["qemu-io", "-c", f"write -q -P {byte} {start} {count}", here.path(volid)], check=True)
+        contents[snapshot] = bytes(content)
+        if snapshot:
+            await here.create_snapshot(volid, snapshot)
+    assert await run(world, tmp_path) == (TaskState.ok, "")
+    for snapshot, expected in contents.items():
+        await export_file(there, volid, tmp_path / "export", "raw", snapshot=snapshot)
+        assert (tmp_path / "export").read_bytes() == expected
+    subprocess.run(["qemu-img", "check", "-q", there.path(volid)], check=True)
