@@ -1,5 +1,7 @@
 """A rolling upgrade from the released commit, with guests running."""
 
+import json
+
 import pytest
 from upgrade import release
 
@@ -9,6 +11,31 @@ from kvorum.node import AGENT_SOCKET
 from cluster.guest_lab import beat_after, beats, client_of, state, until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.soak, pytest.mark.timeout(900)]
+
+LISTS = ["acl", "audit", "ct", "guest", "node", "realm", "role", "storage", "store", "task", "token", "user", "vm"]
+STATUSES = ["cluster", "ha", "storage", "store"]
+READS = [
+    *(f"{noun} list" for noun in LISTS),
+    *(f"{noun} status" for noun in STATUSES),
+    *("vm status 100", "ct status 101", "node show n1", "role show PVEVMUser", "store show notes.txt"),
+    *("user show alice@pve", "realm show pve", "certificate show"),
+]
+
+
+def fields(value, path):
+    """Yield the path and type of everything in a JSON value."""
+    yield f"{path}: {'number' if type(value) in (int, float) else type(value).__name__}"
+    if isinstance(value, dict):
+        for key, item in value.items():
+            yield from fields(item, f"{path}.{key}")
+    elif isinstance(value, list):
+        for item in value:
+            yield from fields(item, f"{path}[]")
+
+
+def cli_fields(node):
+    outputs = {read: node.run(["kvorum", *read.split(), "-o", "json"]).stdout for read in READS}
+    return {field for read, output in outputs.items() for field in fields(json.loads(output), read)}
 
 
 def is_serving(node):
@@ -36,6 +63,7 @@ def test_guests_and_data_survive_a_rolling_upgrade():
             tasks = {task.upid for task in client.tasks.each()}
             audit = list(client.access.audit(node="n1"))
         assert len(history) == 2 and tasks and audit
+        released_fields = cli_fields(n1)
 
         # The migrations go from old to new, from new to old, and from new to new.
         for node, target in ((n2, "n2"), (n1, "n3"), (n3, "n2")):
@@ -51,6 +79,7 @@ def test_guests_and_data_survive_a_rolling_upgrade():
                 assert client.access.login("alice@pve", release.PASSWORD).ticket
                 assert list(client.history.changes("notes.txt", with_content=True)) == history
 
+        assert sorted(released_fields - cli_fields(n1)) == []
         old_client = "import kvorum, sys; print(*(g.vmid for g in kvorum.connect(sys.argv[1]).guests.list().guests))"
         assert release.run_released(old_client, f"unix:{n2.path(AGENT_SOCKET)}") == "100 101 102\n"
         with client_of(n2) as client:
