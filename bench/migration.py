@@ -7,6 +7,7 @@ from the gRPC call until its task has finished. The pause runs from libvirt's "s
 
 import argparse
 import contextlib
+import itertools
 import os
 import queue
 import secrets
@@ -42,7 +43,9 @@ LINUX = {
 ROUND_TRIP = (("n1", "n2"), ("n2", "n1"))
 # UNSAFE because libvirt does not recognise the lab's shared directory.
 PEER_FLAGS = libvirt.VIR_MIGRATE_LIVE | libvirt.VIR_MIGRATE_TLS | libvirt.VIR_MIGRATE_UNSAFE
-SUSPENDED, RESUMED = libvirt.VIR_DOMAIN_EVENT_SUSPENDED, libvirt.VIR_DOMAIN_EVENT_RESUMED
+STARTED, SUSPENDED = libvirt.VIR_DOMAIN_EVENT_STARTED, libvirt.VIR_DOMAIN_EVENT_SUSPENDED
+RESUMED, STOPPED = libvirt.VIR_DOMAIN_EVENT_RESUMED, libvirt.VIR_DOMAIN_EVENT_STOPPED
+PHASES = ("until QEMU has started on the target", "copy", "pause", "until QEMU has exited on the source", "cleanup")
 WORKERS = 2
 WAIT_S = 120
 
@@ -51,8 +54,8 @@ WAIT_S = 120
 class Sample:
     total_s: float
     pause_s: float = 0.0
-    # The part of the pause after libvirt has completed the target's copy.
-    handover_s: float = 0.0
+    # The duration of each of `PHASES`.
+    phases_s: tuple[float, ...] = ()
     # Allocated bytes on the target, divided by those on the source.
     growth: float = 0.0
 
@@ -85,12 +88,14 @@ class Cluster:
         begin = time.perf_counter()
         action()
         total_s = time.perf_counter() - begin
+        marks = [(target, STARTED), (source, SUSPENDED), (target, RESUMED), (source, STOPPED)]
         seen: dict[tuple[str, int], float] = {}
-        while not seen.keys() >= {(source, SUSPENDED), (target, RESUMED)}:
+        while not seen.keys() >= set(marks):
             node, event, moment = self._events.get(timeout=WAIT_S)
             seen.setdefault((node, event), moment)
-        resumed = seen[target, RESUMED]
-        return Sample(total_s, resumed - seen[source, SUSPENDED], resumed - seen.get((target, SUSPENDED), resumed))
+        moments = [begin, *(seen[mark] for mark in marks), begin + total_s]
+        phases_s = tuple(end - start for start, end in itertools.pairwise(moments))
+        return Sample(total_s, phases_s[PHASES.index("pause")], phases_s)
 
     def migrate(self, vmid: int, target: str) -> None:
         self.client.tasks.wait(self.client.guests.migrate(vmid, target, with_local_disks=True))
@@ -130,6 +135,12 @@ def time_row(name: str, samples: tuple[Sequence[Sample], ...], field: str, targe
     )
 
 
+def phase_rows(samples: tuple[Sequence[Sample], ...]) -> Iterator[Row]:
+    for index, name in enumerate(PHASES):
+        ours, peer = (f"{median([one.phases_s[index] for one in side]) * 1e3:.0f} ms" for side in samples)
+        yield Row("migration", f"  {name}", ours, peer)
+
+
 def shared_disk(cluster: Cluster, options: argparse.Namespace) -> Iterator[Row]:
     client = cluster.client
     client.tasks.wait(client.guests.create(100, GUEST_KIND_VM, {**LINUX, "scsi0": "shared:1"}, node="n1"))
@@ -141,9 +152,8 @@ def shared_disk(cluster: Cluster, options: argparse.Namespace) -> Iterator[Row]:
     )
     client.tasks.wait(client.guests.stop(100))
     yield time_row("pause, idle 256 MiB VM", samples, "pause_s", 1.0)
-    handover_ms = median([sample.handover_s for sample in samples[0]]) * 1e3
-    yield Row("migration", "  of which after the target's copy is complete", f"{handover_ms:.0f} ms")
     yield time_row("total time, shared disk", samples, "total_s", 1.0)
+    yield from phase_rows(samples)
 
 
 def local_disk(cluster: Cluster, options: argparse.Namespace) -> Iterator[Row]:
@@ -178,6 +188,7 @@ def local_disk(cluster: Cluster, options: argparse.Namespace) -> Iterator[Row]:
     client.tasks.wait(client.guests.stop(101))
     yield time_row("pause, local disk", samples, "pause_s", None)
     yield time_row(f"total time, thin local disk with {options.data_gib} GiB of data", samples, "total_s", 1.15)
+    yield from phase_rows(samples)
     our_growth, peer_growth = (max(sample.growth for sample in side) for side in samples)
     name = "space on the target / on the source, worst case"
     yield Row("migration", name, f"{our_growth:.3f}x", f"{peer_growth:.3f}x", bar="<= 1.05x", is_met=our_growth <= 1.05)
