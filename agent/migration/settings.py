@@ -51,7 +51,9 @@ def parse_settings(content: bytes) -> MigrationSettings:
 
 def _with_properties(settings: MigrationSettings, found: Mapping[str, str]) -> MigrationSettings:
     notes = [f"unknown key '{key}'{did_you_mean(key, _PROPERTIES)}" for key in found if key not in _PROPERTIES]
-    if found.get("type", "secure") != "secure":
+    if found.get("type", "secure") not in ("secure", "insecure"):
+        raise InvalidInput(f"invalid type {found['type'][:60]!r}; use secure, or KEY=VALUE pairs without quotes")
+    if found.get("type") == "insecure":
         notes.append("'type' has no effect, because migrations always use TLS")
     channels = parse_int(found.get("channels", "1"), field="channels", minimum=1, maximum=16)
     compression = found.get("compression", "")
