@@ -23,6 +23,17 @@ RENEW_BEFORE = timedelta(days=60)
 CHECK_INTERVAL_S = 30.0
 RETRY_S = 1.0
 WARN_EVERY = 600
+# The group ffdhe2048 of RFC 7919. Without this file, the target's QEMU generates a group for every migration.
+_DH_FILE = "dh-params.pem"
+_DH_PARAMETERS = b"""-----BEGIN DH PARAMETERS-----
+MIIBCAKCAQEA//////////+t+FRYortKmq/cViAnPTzx2LnFg84tNpWp4TZBFGQz
++8yTnc4kmz75fS/jY2MMddj2gbICrsRhetPfHtXV/WVhJDP1H18GbtCFY2VVPe0a
+87VXE15/V8k1mE8McODmi3fipona8+/och3xWKE2rec1MKzKT0g6eXq8CrGCsyT7
+YdEIqUuyyOP7uWrat2DX9GgdT0Kj3jlN9K5W7edjcrsZCwenyO4KbXCeAvzhzffi
+7MA0BM0oNC9hkXL+nOmFg/+OTxIy7vKBg8P+OxtMb61zO7X8vC7CIAXFjvGDfRaD
+ssbzSibBsu/6iGtCOGEoXJf//////////wIBAg==
+-----END DH PARAMETERS-----
+"""
 
 
 async def maintain(core: MembershipContext) -> None:
@@ -46,7 +57,8 @@ def is_current(pki: Pki, uid: str, *, now: datetime) -> bool:
     try:
         certificate = (pki.directory / QEMU_DIRECTORY / "server-cert.pem").read_bytes()
         return (
-            certificates.matches_names(certificate, names=[uid], addresses=[])
+            (pki.directory / QEMU_DIRECTORY / _DH_FILE).exists()
+            and certificates.matches_names(certificate, names=[uid], addresses=[])
             and certificates.is_issued_by(certificate, pki.ca.read_bytes())
             and certificates.valid_from(certificate) <= now < certificates.expires(certificate) - RENEW_BEFORE
         )
@@ -60,6 +72,7 @@ def issue(pki: Pki, ca: CertificateAuthority, uid: str, *, now: datetime) -> Non
     certificate = certificates.sign_qemu(certificates.make_request(key, "qemu"), ca, uid=uid, now=now)
     directory = pki.directory / QEMU_DIRECTORY
     _write(directory / "ca-cert.pem", ca.certificate)
+    _write(directory / _DH_FILE, _DH_PARAMETERS)
     # server-cert.pem comes last, so that `is_current` is false after an interruption.
     for role in ("client", "server"):
         _write(directory / f"{role}-key.pem", certificates.key_to_pem(key))

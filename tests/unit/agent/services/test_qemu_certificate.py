@@ -28,3 +28,5 @@ async def test_qemu_gets_its_own_key_which_identifies_no_caller(world):
         certificates.holder_of(x509.load_pem_x509_certificate((pki.directory / "qemu/client-cert.pem").read_bytes()))
     assert not is_current(pki, "another", now=now)
     assert not is_current(pki, uid, now=now + certificates.NODE_LIFETIME)
+    (pki.directory / "qemu/dh-params.pem").unlink()
+    assert not is_current(pki, uid, now=now)
