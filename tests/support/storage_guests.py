@@ -64,10 +64,11 @@ class Site:
         """Return the boot ID and count that the micro guest last wrote to its disk."""
         volid = self.volid(vmid, "virtio0")
         volume, storage = self.client.volumes.get(volid), volid.partition(":")[0]
-        path, script = volume.path, "{}"
+        # The kernel's device exists only while the guest runs.
+        path, script = volume.path.replace("/dev/rbd/", "rbd:"), "{}"
         if path.startswith("rbd:"):
             path += f":id=kvorum:conf=/run/kvorum-storage/{storage}.ceph.conf"
-        elif path.startswith("/dev/") and not path.startswith(("/dev/disk/", "/dev/rbd", "/dev/zvol/")):
+        elif path.startswith("/dev/") and not path.startswith(("/dev/disk/", "/dev/zvol/")):
             script = f"if test -e {path}; then {{0}}; else lvchange -ay -K {path}; {{0}}; lvchange -an {path}; fi"
         dump = self.shell(script.format(f"qemu-io -r -U -f {volume.format} -c 'read -v 512 48' {path}"))
         data = bytes.fromhex("".join(re.findall(r"(?m)^[0-9a-f]{8}:  ((?:[0-9a-f]{2} ){16})", dump)))
