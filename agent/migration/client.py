@@ -81,6 +81,7 @@ class RemoteTarget:
             formats=dict(answer.formats),
             disk_xml=dict(answer.disk_xml),
             sizes=dict(answer.sizes),
+            is_zeroed=answer.zeroed,
         )
 
     async def _prepare(self, request: Any) -> Any:
@@ -343,7 +344,10 @@ class LibvirtMover:
         self, prepared: PreparedTarget, kind: relays.RelayKind, port: int, target: NodeUid
     ) -> AsyncIterator[Path]:
         path = relays.socket_path(prepared.migration_id, kind)
-        async with relays.forward(path, address=prepared.address, port=port, target=target, pki=self._pki):
+        skips_zeros = prepared.is_zeroed and kind is relays.RelayKind.disks
+        async with relays.forward(
+            path, address=prepared.address, port=port, target=target, pki=self._pki, skips_zeros=skips_zeros
+        ):
             yield path
 
 

@@ -141,7 +141,7 @@ async def receive_volume(
                     await write_directory(path, chunks, is_update=step.is_update)
             elif step.is_raw:
                 async with raw_content(storages, volid, is_writable=True) as path:
-                    await write_image(path, chunks, is_update=step.is_update)
+                    await write_image(path, chunks, is_update=step.is_update, is_thin=await storages.is_zeroed(volid))
             else:
                 async with storages.opened(volid, local=True) as opened:
                     await write_image(local_path(opened), chunks, is_update=step.is_update)

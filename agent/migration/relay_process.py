@@ -1,11 +1,12 @@
 """The child process that relays one migration stream between QEMU's Unix socket and a TLS connection.
 
-It keeps guest data out of the agent's event loop. It imports only the standard library, so that it starts quickly. The
-agent passes the listening socket as stdin (`agent.migration.relays`).
+It keeps guest data out of the agent's event loop. It imports little, so that it starts quickly. The agent
+passes the listening socket as stdin (`agent.migration.relays`).
 """
 
 import argparse
 import contextlib
+import mmap
 import os
 import select
 import socket
@@ -14,6 +15,8 @@ import struct
 import sys
 import threading
 from typing import Any
+
+from agent.migration.nbd_filter import MESSAGE_MAX, Ranges, ZeroFilter
 
 CONNECT_S = 10.0
 BUFFER_BYTES = 512 * 1024
@@ -66,26 +69,51 @@ class _Direction:
     def advance(self) -> bool:
         """Read if the buffer is empty, then write. Return whether any data was written."""
         if not self.pending:
-            size = 0
-            with contextlib.suppress(*_WOULD_BLOCK):
-                # TLS returns one record per call.
-                while size < BUFFER_BYTES and not self.is_at_end:
-                    received = self.source.recv_into(self._buffer[size:])
-                    size, self.is_at_end = size + received, not received
-            self.pending = self._buffer[:size]
+            self.pending = self._read()
         before = len(self.pending)
         with contextlib.suppress(*_WOULD_BLOCK):
             while self.pending:
                 self.pending = self.pending[self.sink.send(self.pending) :]
         return len(self.pending) < before
 
+    def _read(self) -> memoryview:
+        size = 0
+        with contextlib.suppress(*_WOULD_BLOCK):
+            # TLS returns one record per call.
+            while size < BUFFER_BYTES and not self.is_at_end:
+                received = self.source.recv_into(self._buffer[size:])
+                size, self.is_at_end = size + received, not received
+        return self._buffer[:size]
 
-def _relay(unix: socket.socket, tls: ssl.SSLSocket) -> None:
+
+class _FilteredDirection(_Direction):
+    """A copy of whole NBD messages through a filter."""
+
+    def __init__(self, source: socket.socket, sink: socket.socket, requests: ZeroFilter) -> None:
+        super().__init__(source, sink)
+        # Unlike a bytearray, this uses only the memory that is written.
+        self._buffer = memoryview(mmap.mmap(-1, MESSAGE_MAX))
+        self._requests = requests
+        self._size = 0
+
+    def _read(self) -> memoryview:
+        with contextlib.suppress(*_WOULD_BLOCK):
+            while not self.is_at_end:
+                if self._size == (wanted := self._requests.message_size(self._buffer[: self._size])):
+                    self._size = 0
+                    return self._requests.rewrite(self._buffer[:wanted])
+                received = self.source.recv_into(self._buffer[self._size : wanted])
+                self._size, self.is_at_end = self._size + received, not received
+        return self._buffer[:0]
+
+
+def _relay(unix: socket.socket, tls: ssl.SSLSocket, written: dict[bytes, Ranges] | None) -> None:
     """Copy both ways until either side closes. One thread does both, because a TLS socket is not thread-safe."""
     unix.setblocking(False)
     tls.setblocking(False)
     unix.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, BUFFER_BYTES)
-    directions = (_Direction(unix, tls), _Direction(tls, unix))
+    outgoing = _Direction(unix, tls) if written is None else _FilteredDirection(unix, tls, ZeroFilter(written))
+    directions = (outgoing, _Direction(tls, unix))
     while True:
         moved = [direction.advance() for direction in directions]
         if any(direction.is_at_end and not direction.pending for direction in directions):
@@ -125,7 +153,7 @@ def _serve(
             unix = stack.enter_context(socket.socket(socket.AF_UNIX))
             unix.connect(options.socket)
             connected.set()
-        _relay(unix, tls)
+        _relay(unix, tls, options.written)
 
 
 def main() -> None:
@@ -135,6 +163,7 @@ def main() -> None:
     parser.add_argument("--socket", help="on the target: the socket that QEMU listens on")
     parser.add_argument("--address", help="on the source: the target's address")
     parser.add_argument("--port", type=int)
+    parser.add_argument("--skip-zeros", dest="written", action="store_const", const={}, help="see nbd_filter")
     options = parser.parse_args()
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if options.socket else ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3

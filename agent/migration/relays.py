@@ -29,7 +29,6 @@ log = logging.getLogger(__name__)
 
 # The AppArmor rules in `libvirt_conf` name these sockets.
 DIRECTORY = RUN / "migrate"
-_PROGRAM = Path(__file__).with_name("relay_process.py")
 
 
 class RelayKind(StrEnum):
@@ -65,14 +64,20 @@ async def serve(path: Path, *, address: str, port: int, source: NodeUid, pki: Pk
 
 
 @contextlib.asynccontextmanager
-async def forward(path: Path, *, address: str, port: int, target: NodeUid, pki: Pki) -> AsyncIterator[None]:
-    """Relay the source QEMU's connections to `path` to the target over TLS while the context is open."""
+async def forward(
+    path: Path, *, address: str, port: int, target: NodeUid, pki: Pki, skips_zeros: bool = False
+) -> AsyncIterator[None]:
+    """Relay the source QEMU's connections to `path` to the target over TLS while the context is open.
+
+    `skips_zeros` is for NBD connections to volumes that read as zeros.
+    """
+    arguments = [f"--address={address}", f"--port={port}", *(["--skip-zeros"] if skips_zeros else [])]
     await asyncio.to_thread(_prepare, path)
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(str(path))
         qemu_user.share(path, 0o660)
         listener.listen()
-        async with _running(listener, path, [f"--address={address}", f"--port={port}"], target, pki):
+        async with _running(listener, path, arguments, target, pki):
             yield
 
 
@@ -81,7 +86,7 @@ async def _running(
     listener: socket.socket, path: Path, arguments: list[str], peer: NodeUid, pki: Pki
 ) -> AsyncIterator[None]:
     """Run a relay process, and remove `path` afterwards. Connections wait in the backlog until it has started."""
-    argv = [sys.executable, "-I", "-S", str(_PROGRAM), *arguments, f"--peer={peer}"]
+    argv = [sys.executable, "-P", "-m", "agent.migration.relay_process", *arguments, f"--peer={peer}"]
     argv += [f"--ca={pki.ca}", f"--certificate={pki.certificate}", f"--key={pki.key}"]
 
     def report(output: bytes) -> None:

@@ -85,6 +85,8 @@ class PreparedTarget:
     disk_xml: Mapping[str, str] = field(default_factory=dict)
     # The size of each allocated volume of a running VM, by source volume ID.
     sizes: Mapping[str, int] = field(default_factory=dict)
+    # The volumes that QEMU mirrors to read as zeros wherever nothing is written.
+    is_zeroed: bool = False
 
 
 @dataclass(frozen=True, slots=True)

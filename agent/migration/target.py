@@ -146,13 +146,14 @@ async def _allocate_resources(
         source_generation=file.generation,
     )
     context.open[migration_id] = AsyncExitStack()
-    disks, sizes = {}, {}
+    disks, sizes, is_zeroed = {}, {}, True
     try:
         context.records.save(arrival)
         for offer in guest.disks:
             volid = await allocate_copy(context.host, storages, file, offer)
             arrival = msgspec.structs.replace(arrival, renamed={**arrival.renamed, offer.volid: volid})
             context.records.save(arrival)
+            is_zeroed = is_zeroed and (offer.is_streamed or await storages.is_zeroed(volid))
         config = migrated_config(file.config, file.kind, _renamed(arrival)).render()
         if guest.is_live:
             active = await activate_guest(replace(file, text=config), storages)
@@ -178,6 +179,7 @@ async def _allocate_resources(
         formats=formats,
         disk_xml=disks,
         sizes=sizes,
+        is_zeroed=is_zeroed,
     )
 
 

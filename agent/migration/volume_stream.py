@@ -153,8 +153,13 @@ def _read_block(descriptor: int, offset: int, count: int) -> bytes | int:
     return count if data == bytes(count) else data
 
 
-async def write_image(path: Path, chunks: AsyncIterator[Chunk], *, is_update: bool = False) -> None:
-    """Replace or update the content of a file, block device or NBD export, and flush it."""
+async def write_image(
+    path: Path, chunks: AsyncIterator[Chunk], *, is_update: bool = False, is_thin: bool = True
+) -> None:
+    """Replace or update the content of a file, block device or NBD export, and flush it.
+
+    With `is_thin`, zeros that are already there are not written.
+    """
     if await asyncio.to_thread(path.is_socket):
         await _write_export(path, chunks, is_update=is_update)
         return
@@ -163,15 +168,16 @@ async def write_image(path: Path, chunks: AsyncIterator[Chunk], *, is_update: bo
         is_file = stat.S_ISREG((await asyncio.to_thread(path.stat)).st_mode)
         if is_file and not is_update:
             await asyncio.to_thread(stream.truncate, 0)
+        write = partial(_write_changed, stream) if is_thin else stream.write
         # A file reads as zeros beyond its end.
         offset, end = 0, (await asyncio.to_thread(path.stat)).st_size if is_file else 2**63
         async for chunk in chunks:
             _check_image_chunk(chunk, is_update=is_update)
             if isinstance(chunk, bytes):
-                await asyncio.to_thread(_write_changed, stream, chunk)
+                await asyncio.to_thread(write, chunk)
             elif isinstance(chunk, int):
                 for left in range(min(chunk, end - offset), 0, -CHUNK_BYTES):
-                    await asyncio.to_thread(_write_changed, stream, bytes(min(left, CHUNK_BYTES)))
+                    await asyncio.to_thread(write, bytes(min(left, CHUNK_BYTES)))
             offset += length(chunk)
             if not isinstance(chunk, bytes):
                 await asyncio.to_thread(stream.seek, offset)

@@ -62,6 +62,7 @@ class MigrationService(migration_pb2_grpc.MigrationServiceServicer):
             formats=made.formats,
             disk_xml=made.disk_xml,
             sizes=made.sizes,
+            zeroed=made.is_zeroed,
         )
 
     async def CheckMigration(self, request: pb.CheckMigrationRequest, context: Any) -> pb.CheckMigrationResponse:  # noqa: N802

@@ -141,6 +141,10 @@ class StorageDriver(ABC):
     async def take_over(self, name: str, confirm: Callable[[], Awaitable[None]]) -> None:  # noqa: B027 - optional hook
         """Revoke a dead node's access. `confirm` raises unless this node still owns the volume's stopped guest."""
 
+    async def is_zeroed(self) -> bool:
+        """Return False if this storage is set up without the zeroing that `StorageType.is_zeroed` promises."""
+        return True
+
     @abstractmethod
     async def describe(self, name: str) -> VolumeInfo: ...
 

@@ -222,6 +222,12 @@ class Storages(Catalog):
         async with _connected(driver):
             return await driver.describe(volume.name)
 
+    async def is_zeroed(self, volid: Volid) -> bool:
+        """Return whether a new volume reads as zeros wherever nothing is written, so that a copy can skip zeros."""
+        driver = self._volume(volid)[0]
+        async with _connected(driver):
+            return self.type_of(driver.options.id).is_zeroed and await driver.is_zeroed()
+
     async def exists(self, volid: Volid) -> bool:
         try:
             await self.describe(volid)

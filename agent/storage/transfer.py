@@ -8,7 +8,7 @@ from pathlib import Path
 from agent.host.commands import run
 from kvorum.config.sizes import MIB
 from kvorum.errors import Refused
-from kvorum.ids import Volid, parse_volid
+from kvorum.ids import Volid
 
 from . import images
 from .filesystem import mounted
@@ -99,7 +99,7 @@ async def fill(
     # A new raw volume may hold an empty file system, so its unused regions must be cleared too.
     is_zeroed = target_format != ImageFormat.raw
     async with storages.opened(target) as opened:
-        if not is_zeroed and storages.type_of(parse_volid(target)[0]).is_zeroed:
+        if not is_zeroed and await storages.is_zeroed(target):
             is_zeroed = await images.starts_empty(opened)
         await images.convert(
             source, image_format, opened, target_format, is_zeroed=is_zeroed, progress=progress, bytes_per_s=bytes_per_s

@@ -4,6 +4,7 @@ import pytest
 from proxmoxer import ResourceException
 
 from kvorum.errors import KvorumError
+from kvorum.v1.guest_pb2 import GUEST_KIND_VM
 
 from host import guests
 from host.agent_tunnel import site_of
@@ -263,3 +264,19 @@ def test_a_directory_is_created_only_on_an_empty_disk(host):
         assert [row["volid"] for row in host.node.storage("new-disk").orphans.get()] == [volid]
     finally:
         host.run("umount /dev/vdc; wipefs -a /dev/vdc; find /etc/systemd/system -name 'mnt-pve-*' -delete")
+
+
+def test_a_copy_to_a_thin_pool_without_zeroing_exposes_no_old_data(host, site, provide):
+    provide("lvmthin")
+    host.run("lvcreate -L 16M -Zn -c 1M -T thin/dirty; lvcreate -V 8M -T thin/dirty -n old")
+    try:
+        host.run("tr '\\0' x </dev/zero | dd of=/dev/thin/old bs=1M count=8 iflag=fullblock conv=fsync")
+        host.run("lvchange -an thin/old; lvremove -f thin/old")
+        site.client.storages.add("dirty", "lvmthin", {"vgname": "thin", "thinpool": "dirty"})
+        with site.guests("dirty"):
+            disk = {"virtio0": f"dirty:0,import-from={site.micro}"}
+            site.finish(site.client.guests.create(site.original, GUEST_KIND_VM, disk))
+            host.run(f"cmp -n $(stat -c %s {site.micro}) {site.micro} /dev/thin/vm-{site.original}-disk-0")
+    finally:
+        host.run("lvremove -f thin/dirty")
+        host.api.storage("dirty").delete()

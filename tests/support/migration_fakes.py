@@ -7,6 +7,9 @@ class MigrationStorages(FakeStorages):
     def is_base(self, volid):
         return False
 
+    async def is_zeroed(self, volid):
+        return True
+
     def pick_format(self, storage, kind, preferred=""):
         return preferred
 

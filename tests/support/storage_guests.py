@@ -208,7 +208,7 @@ def check_vm_migrations(site, route, *, is_live=True):
     """Move a VM with a snapshot along (node, storage) pairs, from `local` back to the site's node."""
     client, vmid = site.client, site.original
     with site.guests(route[-1][1]):
-        boot, _ = site.start_vm("local", virtio0=f"local:0,import-from={site.micro},format=qcow2,discard=on")
+        boot, _ = site.start_vm("local", virtio0=f"local:0,import-from={site.micro},format=qcow2")
         site.finish(client.snapshots.create(vmid, "first"))
         at_snapshot = site.beat(vmid)
         site.finish(client.disks.resize(vmid, "virtio0", ODD_SIZE))

@@ -26,6 +26,11 @@ class ThinStorage(LvmStorage, Snapshots, Clones):
         size = f"{round_up(size_bytes, 512)}b"
         await lvm("lvcreate", "-V", size, "-n", name, "--thinpool", self._pool)
 
+    async def is_zeroed(self) -> bool:
+        # Without zeroing, the first write to a chunk exposes old data in the rest of it.
+        (row,) = await report("lv", "lv_attr", self._pool)
+        return row["lv_attr"][7] == "z"
+
     async def free(self, name: str) -> None:
         own, rows = own_name(name), await self._rows()
         # The volume goes first: if it is open, its snapshots are kept.
