@@ -55,6 +55,17 @@ class CpuSample:
     share: float | None = None
 
 
+@dataclass(frozen=True, slots=True)
+class _GuestSource:
+    file: GuestFile
+    seen: ObservedState
+    traffic: UsageCounters = UNKNOWN
+
+    @property
+    def identity(self) -> tuple[object, ...]:
+        return self.file.version, self.seen.state, self.seen.pid
+
+
 class Publisher:
     def __init__(
         self,
@@ -73,13 +84,21 @@ class Publisher:
         self._monitor = StorageMonitor()
         # The published keys, or None until those of the previous agent process have been read.
         self._told: set[str] | None = None
+        # What each guest's published record was made from.
+        self._sources: dict[str, _GuestSource] = {}
 
     async def publish(self, node: NodeName, *, now_s: int) -> Mapping[str, str]:
         """Collect and publish the metrics once, and return the records by key. Raises KvorumError on a store failure."""
         records = {
             f"pve-node-9.0/{node}": rrd_records.node_record(await asyncio.to_thread(self._meter.node), now_s=now_s)
         }
-        records |= await self._guests(node, now_s)
+        sources = await self._observe(node)
+        for kind in {one.file.kind for one in sources.values()}:
+            traffic = await self._traffic(kind)
+            for key, guest in sources.items():
+                if guest.file.kind is kind:
+                    sources[key] = replace(guest, traffic=traffic.get(guest.file.vmid, UNKNOWN))
+        records |= self._guest_records(sources, now_s)
         health = await self._monitor.poll(await self._storages())
         for name, one in health.items():
             if not one.error:
@@ -92,11 +111,33 @@ class Publisher:
             self._told = {*await self._cluster.status_keys(PREFIX), *await self._cluster.status_keys(HEALTH_PREFIX)}
         gone = dict.fromkeys(self._told - values.keys(), b"")
         await self._cluster.set_status(values | gone)
-        self._told = set(values)
+        self._told, self._sources = set(values), sources
         return told
 
-    async def _guests(self, node: NodeName, now_s: int) -> dict[str, str]:
-        records = {}
+    async def publish_changes(self, node: NodeName, *, now_s: int) -> None:
+        """Update only the guests whose state or config has changed. Their I/O counters wait for the next `publish`."""
+        sources, changed = await self._observe(node), {}
+        for key, one in sources.items():
+            before = self._sources.get(key)
+            if before is not None and before.seen.pid == one.seen.pid:
+                sources[key] = replace(one, traffic=before.traffic)
+            if before is None or before.identity != one.identity:
+                changed[key] = sources[key]
+        values = {PREFIX + key: record.encode() for key, record in self._guest_records(changed, now_s).items()}
+        gone = {PREFIX + key: b"" for key in self._sources.keys() - sources.keys()}
+        if values or gone:
+            await self._cluster.set_status(values | gone)
+        self._sources = sources
+        if self._told is not None:
+            self._told |= values.keys()
+
+    def _guest_records(self, sources: Mapping[str, _GuestSource], now_s: int) -> dict[str, str]:
+        loads = {key: self._meter.guest(one.file, one.seen, one.traffic) for key, one in sources.items()}
+        return {key: rrd_records.guest_record(load, now_s=now_s) for key, load in loads.items() if load is not None}
+
+    async def _observe(self, node: NodeName) -> dict[str, _GuestSource]:
+        """Return the node's guests by record key, without those whose driver does not respond."""
+        sources = {}
         files = await self._inventory.of_node(node)
         for kind in sorted({file.kind for file in files}):
             try:
@@ -105,13 +146,9 @@ class Publisher:
             except (KvorumError, TimeoutError) as error:
                 log.debug("cannot query guests of kind %s: %s", kind, error)
                 continue
-            traffic = await self._traffic(kind)
             for file in (file for file in files if file.kind is kind):
-                seen = running.get(file.vmid, STOPPED)
-                guest = self._meter.guest(file, seen, traffic.get(file.vmid, UNKNOWN))
-                if guest is not None:
-                    records[f"pve-vm-9.0/{file.vmid}"] = rrd_records.guest_record(guest, now_s=now_s)
-        return records
+                sources[f"pve-vm-9.0/{file.vmid}"] = _GuestSource(file, running.get(file.vmid, STOPPED))
+        return sources
 
     async def _traffic(self, kind: GuestKind) -> Mapping[Vmid, UsageCounters]:
         """Return the driver's I/O counters, or none if it has none or fails, so that other metrics are still published."""

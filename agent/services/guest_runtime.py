@@ -8,6 +8,7 @@ import asyncio
 import contextlib
 import dataclasses
 import logging
+import math
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
 from functools import partial
@@ -213,7 +214,7 @@ class GuestRuntime:
             meter=Meter(apart_s=INTERVAL_S / 2),
         )
         # Publish early so that a node reports load soon after startup. Rates need a second sample.
-        pause_s = _RETRY_DELAY_S
+        pause_s, sampled_at = _RETRY_DELAY_S, -math.inf
         stirred = asyncio.Event()
         self._context.background.start("VM lifecycle events", self._notice(stirred))
         self._context.background.start("task events", self._watch_tasks(stirred))
@@ -227,9 +228,14 @@ class GuestRuntime:
                 stirred.clear()
                 now_s = int(time.time())
                 try:
-                    records = await publisher.publish(self._context.require_identity().node_name, now_s=now_s)
-                    await self.recorder.take(records, now_s=now_s)
-                    pause_s = INTERVAL_S
+                    node, age_s = self._context.require_identity().node_name, time.monotonic() - sampled_at
+                    if age_s < INTERVAL_S / 2:
+                        # Sampling every guest after each step would slow down a drain or a bulk start.
+                        await publisher.publish_changes(node, now_s=now_s)
+                        pause_s = INTERVAL_S - age_s
+                    else:
+                        await self.recorder.take(await publisher.publish(node, now_s=now_s), now_s=now_s)
+                        pause_s, sampled_at = INTERVAL_S, time.monotonic()
                 except (KvorumError, OSError, ValueError) as error:
                     log.debug("cannot publish load metrics: %s", error)
         finally:

@@ -251,3 +251,17 @@ def test_container_usage_comes_from_cgroup(tmp_path: Path, monkeypatch: pytest.M
     # One second is too short for a new CPU sample.
     third = meter.guest(file, seen, UsageCounters(cpu_s=8.0, memory_bytes=700))
     assert third is not None and third.cpu == 0.25
+
+
+async def test_an_update_publishes_only_changed_guests(tmp_path: Path) -> None:
+    cluster = FakeCluster({f"nodes/n1/qemu-server/{vmid}.conf": b"name: web\n" for vmid in (100, 101, 102)})
+    states = {Vmid(100): ObservedState(RunState.running, 77, 5.5)}
+    subject = publisher(cluster, FakeDriver(states), tmp_path)
+    await subject.publish(NodeName("n1"), now_s=9)
+    await subject.publish_changes(NodeName("n1"), now_s=10)
+    assert len(cluster.said) == 1
+    states.clear()
+    del cluster.files["nodes/n1/qemu-server/101.conf"]
+    await subject.publish_changes(NodeName("n1"), now_s=11)
+    said = {key.removeprefix(f"{PREFIX}pve-vm-9.0/"): value[:13] for key, value in cluster.said[-1].items()}
+    assert said == {"100": b"0:web:stopped", "101": b""}
