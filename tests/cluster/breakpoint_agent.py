@@ -52,7 +52,7 @@ def stop_before(owner, name, step, vmid_argument):
         return await original(*given, **named)
 
 
-stop_before(SOURCE, "send_volumes", "prepared", 2)
+stop_before(SOURCE, "_match_sizes", "prepared", 2)
 stop_before(SOURCE, "_switch_over", "released", 3)
 stop_before("agent.migration.target", "finish_locked", "resumed", 1)
 stop_before(SOURCE, "clean_up_source", "finished", 1)

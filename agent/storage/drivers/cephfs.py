@@ -57,5 +57,4 @@ TYPE = replace(
         **MOUNT_OPTIONS,
     },
     is_always_shared=True,
-    caution="guests on CephFS have been tested only with fuse=1",
 )

@@ -73,5 +73,4 @@ TYPE = replace(
     # SMB does not keep Unix owners and modes.
     container_formats=(ImageFormat.raw,),
     is_always_shared=True,
-    caution="running guests have not been tested on SMB; try it with expendable data first",
 )

@@ -261,5 +261,4 @@ TYPE = StorageType(
         **SHARING,
     },
     is_always_shared=True,
-    caution="running guests have not been tested with the RBD kernel client (containers, EFI, TPM, krbd=1)",
 )
