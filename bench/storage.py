@@ -23,7 +23,7 @@ from agent.storage.environment import Environment
 from kvorum.config.sizes import GIB
 from kvorum.ids import Vmid, Volid
 
-ROUNDS = 3
+ROUNDS = 6
 CEPH = Path(__file__).parents[1] / "tests/support/ceph_cluster.sh"
 MOVE = "move 1 GiB"
 T = TypeVar("T")
@@ -72,7 +72,7 @@ PEERS = {
             MOVE: f"{_CONVERT} -O raw $1 btrfs/copy",
         },
         ":",
-        "btrfs subvolume delete btrfs/disk btrfs/one btrfs/clone; rm btrfs/copy",
+        "btrfs subvolume delete btrfs/disk btrfs/one btrfs/clone; rm btrfs/copy; sync -f btrfs",
         "for n in $(seq $1 $2); do d=btrfs/images/$n/vm-$n-disk-0; mkdir -p $d; : >$d/disk.raw; done",
     ),
     "rbd": Peer(
@@ -104,8 +104,13 @@ async def measure(storages: Storages, storage: str, source: Volid, samples: Samp
         return result
 
     async def both(name: str, work: Awaitable[T]) -> T:
+        # The order alternates, because it affects the time of a copy.
+        native = timed(name, shell(peer.timed[name], storages.path(source)), "native")
+        if len(samples[name, "kvorum"]) % 2:
+            await native
+            return await timed(name, work)
         result = await timed(name, work)
-        await timed(name, shell(peer.timed[name], storages.path(source)), "native")
+        await native
         return result
 
     async def move() -> Volid:
@@ -149,7 +154,7 @@ async def benchmark(root: Path) -> None:
     async def read_secret(_path: str) -> bytes:
         return keyring.read_bytes()
 
-    await shell("truncate -s 4G loop; mkfs.btrfs -q loop; mount --mkdir -o loop loop btrfs")
+    await shell("truncate -s 8G loop; mkfs.btrfs -q loop; mount --mkdir -o loop loop btrfs")
     await shell(f"while test ! -e {keyring}; do sleep 0.2; done")
     config = "".join(f"{name}: {name}\n\t{peer.section.format(root=root)}\n\n" for name, peer in PEERS.items())
     environment = Environment(read_secret, run_directory=root / "run")
