@@ -13,7 +13,7 @@ from agent.host import qemu_user
 from agent.membership.core import MembershipContext, authority
 from agent.pki import certificates
 from agent.pki.certificates import CertificateAuthority
-from agent.pki.key_files import QEMU_DIRECTORY
+from agent.pki.key_files import QEMU_DH_FILE, QEMU_DIRECTORY
 from kvorum.errors import KvorumError
 from kvorum.node import Pki, write_atomically
 
@@ -23,8 +23,7 @@ RENEW_BEFORE = timedelta(days=60)
 CHECK_INTERVAL_S = 30.0
 RETRY_S = 1.0
 WARN_EVERY = 600
-# The group ffdhe2048 of RFC 7919. Without this file, the target's QEMU generates a group for every migration.
-_DH_FILE = "dh-params.pem"
+# The group ffdhe2048 of RFC 7919. Without it, the target's QEMU generates a group for every migration.
 _DH_PARAMETERS = b"""-----BEGIN DH PARAMETERS-----
 MIIBCAKCAQEA//////////+t+FRYortKmq/cViAnPTzx2LnFg84tNpWp4TZBFGQz
 +8yTnc4kmz75fS/jY2MMddj2gbICrsRhetPfHtXV/WVhJDP1H18GbtCFY2VVPe0a
@@ -57,7 +56,7 @@ def is_current(pki: Pki, uid: str, *, now: datetime) -> bool:
     try:
         certificate = (pki.directory / QEMU_DIRECTORY / "server-cert.pem").read_bytes()
         return (
-            (pki.directory / QEMU_DIRECTORY / _DH_FILE).exists()
+            (pki.directory / QEMU_DIRECTORY / QEMU_DH_FILE).exists()
             and certificates.matches_names(certificate, names=[uid], addresses=[])
             and certificates.is_issued_by(certificate, pki.ca.read_bytes())
             and certificates.valid_from(certificate) <= now < certificates.expires(certificate) - RENEW_BEFORE
@@ -72,7 +71,7 @@ def issue(pki: Pki, ca: CertificateAuthority, uid: str, *, now: datetime) -> Non
     certificate = certificates.sign_qemu(certificates.make_request(key, "qemu"), ca, uid=uid, now=now)
     directory = pki.directory / QEMU_DIRECTORY
     _write(directory / "ca-cert.pem", ca.certificate)
-    _write(directory / _DH_FILE, _DH_PARAMETERS)
+    _write(directory / QEMU_DH_FILE, _DH_PARAMETERS)
     # server-cert.pem comes last, so that `is_current` is false after an interruption.
     for role in ("client", "server"):
         _write(directory / f"{role}-key.pem", certificates.key_to_pem(key))

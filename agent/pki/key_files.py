@@ -10,6 +10,7 @@ from kvorum.errors import ConfigError
 from kvorum.node import Pki, write_atomically
 
 QEMU_DIRECTORY = "qemu"
+QEMU_DH_FILE = "dh-params.pem"
 
 
 def install(pki: Pki, *, ca: bytes, certificate: bytes, key: bytes) -> None:
@@ -44,7 +45,7 @@ def remove(pki: Pki) -> None:
     The directories are kept because libvirtd fails to start if its configured directory is missing.
     """
     directory = pki.directory / QEMU_DIRECTORY
-    for name in _qemu_links(pki):
+    for name in (*_qemu_links(pki), QEMU_DH_FILE):
         (directory / name).unlink(missing_ok=True)
     for path in (pki.key, pki.certificate, pki.ca):
         path.unlink(missing_ok=True)

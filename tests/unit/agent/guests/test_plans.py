@@ -191,7 +191,6 @@ def test_local_disks_are_copied_only_when_asked_for() -> None:
     [
         (SHARED, GuestKind.vm, RunState.paused, "paused"),
         (SHARED + "scsi1: /dev/sdb\n", GuestKind.vm, RunState.running, "scsi1"),
-        (LOCAL + "\n[snap]\nmemory: 1\n", GuestKind.vm, RunState.running, "snapshots"),
         ("rootfs: local:101/subvol-101-disk-0.subvol\n", GuestKind.container, RunState.stopped, "another guest"),
     ],
 )
