@@ -193,3 +193,16 @@ async def test_a_linked_clone_arrives_with_the_content_of_each_snapshot(tmp_path
         await export_file(there, volid, tmp_path / "export", "raw", snapshot=snapshot)
         assert (tmp_path / "export").read_bytes() == expected
     subprocess.run(["qemu-img", "check", "-q", there.path(volid)], check=True)
+
+
+async def test_a_vm_must_be_stopped_if_its_efi_disk_would_grow(tmp_path):
+    world = World(tmp_path, "efidisk0: local:100/vm-100-disk-0.raw\n")
+    world.source_disks.volumes["local:100/vm-100-disk-0.raw"] = 540672
+
+    async def rounded(volid):
+        return 4 << 20
+
+    world.target_disks.size = rounded
+    state, error = await run(world, tmp_path)
+    assert state is TaskState.failed and "efidisk0 would grow on storage 'local'" in error
+    assert world.is_at_source() and world.is_clean() and not world.target_disks.volumes

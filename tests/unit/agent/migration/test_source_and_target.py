@@ -262,19 +262,6 @@ async def test_local_disks_are_copied_and_freed_on_source(tmp_path: Path) -> Non
     assert world.steps == ["serve 60000 60001", "copied ['scsi0'] shared [] paths []", "close"]
 
 
-async def test_a_live_move_that_would_grow_the_efi_disk_is_refused(tmp_path: Path) -> None:
-    world = World(tmp_path, "efidisk0: local:100/vm-100-disk-0.raw\n")
-    world.source_disks.volumes["local:100/vm-100-disk-0.raw"] = 540672
-
-    async def rounded(volid):
-        return 4 << 20
-
-    world.target_disks.size = rounded
-    state, error = await run(world, tmp_path)
-    assert state is TaskState.failed and "efidisk0 would grow on storage 'local'" in error
-    assert world.is_at_source() and world.is_clean() and not world.target_disks.volumes
-
-
 async def test_renamed_volume_is_updated_in_config(tmp_path: Path) -> None:
     world = World(tmp_path, LOCAL)
     world.source_disks.volumes["local:100/vm-100-disk-0.qcow2"] = 4096
