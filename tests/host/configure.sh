@@ -1,5 +1,6 @@
 #!/bin/sh
-# configure.sh NUMBER PUBLIC_KEY: makes an image the test host nNUMBER. Runs inside the image.
+# configure.sh NUMBER PUBLIC_KEY NETWORK: makes an image the test host nNUMBER. Runs inside the image.
+# NETWORK is `bridge` for vmbr0 with a fixed address, or `dhcp` for the files that Debian's installer writes.
 set -eu
 echo "n$1" >/etc/hostname
 systemd-id128 new >/etc/machine-id
@@ -10,9 +11,25 @@ echo root:host-test | chpasswd --crypt-method SHA256
 sed -i '/pam_motd\|pam_systemd/d' /etc/pam.d/sshd /etc/pam.d/common-session
 
 # eth0 carries ssh and REST and is outside /etc/network/interfaces, so a test cannot lock itself out.
-printf '[Match]\nName=eth0\n[Network]\nAddress=10.0.2.15/24\nGateway=10.0.2.2\nLinkLocalAddressing=no\n' \
-    >/etc/systemd/network/eth0.network
-cat >/etc/network/interfaces <<INTERFACES
+printf '[Match]\nName=eth0\n[Network]\nAddress=10.0.2.15/24\nLinkLocalAddressing=no\n' >/etc/systemd/network/eth0.network
+systemctl -q enable systemd-networkd
+rm -f /etc/systemd/system/network-online.target.wants/systemd-networkd-wait-online.service
+
+if [ "$3" = dhcp ]; then
+    echo "127.0.1.1 n$1" >>/etc/hosts
+    cat >/etc/network/interfaces <<INTERFACES
+source /etc/network/interfaces.d/*
+
+auto lo
+iface lo inet loopback
+
+allow-hotplug eth1
+iface eth1 inet dhcp
+iface eth1 inet6 auto
+INTERFACES
+else
+    echo Gateway=10.0.2.2 >>/etc/systemd/network/eth0.network
+    cat >/etc/network/interfaces <<INTERFACES
 auto lo
 iface lo inet loopback
 
@@ -25,13 +42,12 @@ iface vmbr0 inet static
 	bridge-stp off
 	bridge-fd 0
 INTERFACES
-systemctl -q enable systemd-networkd
-rm -f /etc/systemd/system/network-online.target.wants/systemd-networkd-wait-online.service
-[ ! -e /sbin/ifup ] || systemctl -q enable networking
+    [ ! -e /sbin/ifup ] || systemctl -q enable networking
+fi
 
 # Tests start the servers that they need.
-for unit in nfs-server nfs-blkmap rpcbind smbd nmbd samba-ad-dc tgt smartmontools rbdmap e2scrub_reap; do
+for unit in nfs-server nfs-blkmap rpcbind smbd nmbd samba-ad-dc tgt smartmontools rbdmap e2scrub_reap multipathd; do
     rm -f /etc/systemd/system/*.wants/$unit.service
 done
-rm -f /etc/systemd/system/timers.target.wants/*
+rm -f /etc/systemd/system/timers.target.wants/* /etc/systemd/system/*.wants/multipathd.socket
 printf '[Manager]\nDefaultTimeoutStartSec=10min\nDefaultDeviceTimeoutSec=10min\n' >/etc/systemd/system.conf.d/emulation.conf

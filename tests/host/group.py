@@ -20,10 +20,11 @@ from pathlib import Path
 from kvorum.node import write_atomically
 from lab.images import container, micro
 
-from host.machine import NICS, SERVICES, SPARE_DISKS, Host, Qemu, wait_for
+from host.lan import Lan
+from host.machine import PLAIN_HARDWARE, SERVICES, SPARE_DISKS, Daemon, Host, wait_for
 
 ROOT = Path(__file__).resolve().parents[2]
-SUITE = os.environ.get("SUITE") or "bookworm"
+SUITE = os.environ.get("SUITE") or "trixie"
 USER_CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
 CACHE = Path(os.environ.get("KVORUM_BUILD_CACHE") or USER_CACHE / "kvorum-build")
 STATE = CACHE / "hosts" / (os.environ.get("HOSTS") or hashlib.sha256(bytes(ROOT)).hexdigest()[:6])
@@ -45,9 +46,8 @@ def package():
 def install_package(disk):
     """Write a root disk with the package installed. This runs natively, because dpkg is slow under emulation."""
     base = CACHE / f"{SUITE}-test.raw"
-    rows = [line.split() for line in (ROOT / "tests/host/packages.txt").read_text().splitlines() if line[0] != "#"]
     relations = [output("dpkg-deb", "--field", package(), "Depends").decode().strip()]
-    relations += [name for name, *suites in rows if not suites or SUITE in suites]
+    relations += [line for line in (ROOT / "tests/host/packages.txt").read_text().splitlines() if line[0] != "#"]
     with base.with_suffix(".lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not base.exists():
@@ -59,11 +59,19 @@ def install_package(disk):
         output(IMAGE, "run", disk, "tar", "-C", "/var/cache", "-xf", f"/mnt/cache/{APPARMOR_CACHE.name}")
 
 
+def copy_into(disk, source, target):
+    """Copy a file into a root disk. Uploading a large file to a running host would take minutes."""
+    with Path(source).open("rb") as stream:
+        subprocess.run(
+            [IMAGE, "run", disk, "install", "-D", "-m", "644", "/proc/self/fd/0", target], stdin=stream, check=True
+        )
+
+
 class Group:
-    def __init__(self, name, size=1):
+    def __init__(self, name, size=1, hardware=PLAIN_HARDWARE):
         self.directory = STATE / f"{name}-{SUITE}"
-        self.hosts = [Host(self.directory, number) for number in range(1, size + 1)]
-        self._switch = Qemu(self.directory / "switch")
+        self.hosts = [Host(self.directory, number, hardware) for number in range(1, size + 1)]
+        self.lan = Lan(self.directory)
         self._installed = self.directory / "md5sums"
 
     def up(self):
@@ -80,8 +88,8 @@ class Group:
         for host in self.hosts[:2]:
             wait_for(lambda host=host: host.api.cluster.status.get()[0]["quorate"], "quorum")
 
-    def create(self, write_disk):
-        """Boot new hosts from the root disk that `write_disk(path)` writes."""
+    def create(self, write_disk, network="bridge"):
+        """Boot new hosts from the root disk that `write_disk(path)` writes. `network` is bridge or dhcp."""
         self.destroy()
         for host in self.hosts:
             host.directory.mkdir(parents=True)
@@ -91,26 +99,18 @@ class Group:
             (self.directory / name).write_bytes(output(IMAGE, "run", first, "cat", f"/{name}"))
         output("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", self.directory / "key")
         key = (self.directory / "key.pub").read_text()
-        self._start_switch()
+        self.lan.start(self.hosts)
+        if network == "dhcp":
+            self.lan.serve_dhcp()
         for host in reversed(self.hosts):
             disk = host.directory / "vda.raw"
             if disk != first:
                 output("cp", "--sparse=always", first, disk)
-            output(IMAGE, "run", disk, "sh", "/mnt/source/tests/host/configure.sh", str(host.number), key)
+            output(IMAGE, "run", disk, "sh", "/mnt/source/tests/host/configure.sh", str(host.number), key, network)
             output("truncate", "--size=8G", *(host.directory / f"{Path(device).name}.raw" for device in SPARE_DISKS))
             host.power_on()
         for host in self.hosts:
             host.wait_until_booted()
-
-    def _start_switch(self):
-        """Connect the hosts through the hubs of a QEMU without a machine, which leaves this machine's network alone."""
-        arguments = ["-machine", "none"]
-        for host in self.hosts:
-            for hub, nic in enumerate(NICS):
-                port = f"{host.name}{nic}"
-                arguments += ["-netdev", f"stream,id={port},server=on,addr.type=unix,addr.path={host.directory / nic}"]
-                arguments += ["-netdev", f"hubport,id=hub{port},hubid={hub},netdev={port}"]
-        self._switch.spawn(arguments)
 
     def _form_cluster(self):
         first = self.hosts[0]
@@ -159,7 +159,7 @@ class Group:
 
 def destroy(directory):
     for path in directory.rglob("pid"):
-        Qemu(path.parent).cut_power()
+        Daemon(path.parent).cut_power()
     shutil.rmtree(directory, ignore_errors=True)
 
 

@@ -66,6 +66,12 @@ def assert_confined(host, vmid):
     assert int(host.run(f"grep CapEff {process}/status").split()[1], 16) == 0
 
 
+def assert_uses_kvm(host, vmid):
+    process = f"/proc/$(cat /run/libvirt/qemu/kvorum-{vmid}.pid)"
+    assert "-accel kvm" in host.run(f"tr '\\0' ' ' <{process}/cmdline")
+    assert "anon_inode:kvm-vcpu:0" in host.run(f"ls -l {process}/fd")
+
+
 def watchdog_is_armed(host):
     return host.run("cat /sys/class/watchdog/watchdog0/state") == "active"
 

@@ -24,6 +24,13 @@ SPARE_DISKS = ("/dev/vdb", "/dev/vdc", "/dev/vdd", "/dev/vde")
 # eth1 is the port of vmbr0. Each NIC is on a segment of its own, shared with the same NIC of the other hosts.
 NICS = ("eth1", "eth2", "eth3")
 SERVICES = ("kvorum-clusterfs", "kvorum-keeper", "kvorum-agent", "kvorum-ha", "kvorum-gateway")
+SSH_OPTIONS = (
+    *("IdentitiesOnly=yes", "BatchMode=yes", "LogLevel=ERROR", "StrictHostKeyChecking=no"),
+    *("UserKnownHostsFile=/dev/null", "KexAlgorithms=curve25519-sha256", "ConnectTimeout=120"),
+)
+PLAIN_HARDWARE = ("-cpu", "Nehalem", "-m", "2048")
+# QEMU emulates AMD-V with nested paging, so Debian loads kvm_amd and guests run under KVM.
+KVM_HARDWARE = ("-cpu", "qemu64,+svm,+npt,+ssse3,+sse4.1,+sse4.2,+popcnt,+aes,+pdpe1gb,+rdtscp", "-m", "3072")
 
 
 def wait_for(check, what, timeout_s=TIMEOUT_S):
@@ -39,8 +46,8 @@ def wait_for(check, what, timeout_s=TIMEOUT_S):
         time.sleep(3)
 
 
-class Qemu:
-    """A daemonized QEMU whose state is in a directory, so that a later test run can reuse it."""
+class Daemon:
+    """A process whose PID file and state are in a directory, so that a later test run can reuse it."""
 
     def __init__(self, directory):
         self.directory = directory
@@ -53,15 +60,23 @@ class Qemu:
         except (OSError, ValueError):
             return None
 
-    def spawn(self, arguments, environment=None):
+    def cut_power(self):
+        if pid := self.pid:
+            os.kill(pid, signal.SIGKILL)
+        while self.pid:
+            time.sleep(0.1)
+
+
+class Qemu(Daemon):
+    def spawn(self, arguments, environment=None, wrapper=()):
         self.directory.mkdir(parents=True, exist_ok=True)
         common = ["-nodefaults", "-display", "none", "-daemonize", "-pidfile", self.directory / "pid"]
         common += ["-qmp", f"unix:{self.directory}/qmp,server=on,wait=off"]
         # The process name keeps these hosts apart from the guests that other tests must not leave behind.
-        program = shutil.which("qemu-system-x86_64")
-        subprocess.run(
-            ["test-host", *common, *arguments], executable=program, cwd=self.directory, env=environment, check=True
-        )
+        program = self.directory / "test-host"
+        program.unlink(missing_ok=True)
+        program.symlink_to(shutil.which("qemu-system-x86_64"))
+        subprocess.run([*wrapper, program, *common, *arguments], cwd=self.directory, env=environment, check=True)
 
     def monitor(self, command):
         """Run a QEMU monitor command, such as `set_link eth2 off`, and return its output."""
@@ -75,15 +90,10 @@ class Qemu:
             with connection.makefile() as replies:
                 return next(reply for reply in map(json.loads, replies) if "id" in reply)["return"]
 
-    def cut_power(self):
-        if pid := self.pid:
-            os.kill(pid, signal.SIGKILL)
-        while self.pid:
-            time.sleep(0.1)
-
 
 class Host(Qemu):
-    def __init__(self, group, number):
+    def __init__(self, group, number, hardware=PLAIN_HARDWARE):
+        self.hardware = hardware
         self.number, self.name, self.address = number, f"n{number}", f"10.78.0.{number}"
         super().__init__(group / self.name)
 
@@ -94,19 +104,22 @@ class Host(Qemu):
         kernel += " cryptomgr.notests init_on_alloc=0 norandmaps intel_iommu=on"
         forwards = ",".join(f"hostfwd=tcp:127.0.0.1:0-10.0.2.15:{port}" for port in (22, 8006))
         # One CPU: emulating two costs much more processor time.
-        arguments = ["-accel", "tcg", "-cpu", "Nehalem", "-smp", "1", "-m", "2048", "-device", "virtio-rng-pci"]
+        arguments = ["-accel", "tcg", *self.hardware, "-smp", "1", "-device", "virtio-rng-pci"]
         arguments += ["-kernel", "../vmlinuz", "-initrd", "../initrd.img", "-append", kernel]
         arguments += ["-chardev", "file,id=console,path=console.log,append=on", "-serial", "chardev:console"]
         arguments += ["-netdev", f"user,id=eth0,restrict=on,{forwards}"]
         for nic in NICS:
             arguments += ["-netdev", f"stream,id={nic},server=off,addr.type=unix,addr.path={self.directory / nic}"]
-        for index, nic in enumerate(("eth0", *NICS)):
-            arguments += ["-device", f"virtio-net-pci,netdev={nic},romfile=,mac=52:54:00:78:0{index}:0{self.number}"]
+        for nic in ("eth0", *NICS):
+            arguments += ["-device", f"virtio-net-pci,netdev={nic},romfile=,mac={self.mac(nic)}"]
         for disk in ("vda", *(Path(device).name for device in SPARE_DISKS)):
             arguments += ["-drive", f"id={disk},file={disk}.raw,format=raw,if=none,cache=unsafe,discard=unmap"]
             arguments += ["-device", f"virtio-blk-pci,drive={disk},serial={self.name}-{disk}"]
         self.spawn([*arguments, *hardware], SLOW_CLOCK)
         vars(self).pop("api", None)
+
+    def mac(self, nic):
+        return f"52:54:00:78:0{nic[-1]}:0{self.number}"
 
     def wait_until_booted(self):
         wait_for(lambda: self.attempt("true").returncode == 0, f"ssh; see {self.directory}/console.log")
@@ -127,8 +140,7 @@ class Host(Qemu):
     @property
     def ssh(self):
         options = (
-            *("IdentitiesOnly=yes", "BatchMode=yes", "LogLevel=ERROR", "StrictHostKeyChecking=no"),
-            *("UserKnownHostsFile=/dev/null", "KexAlgorithms=curve25519-sha256", "ConnectTimeout=30"),
+            *SSH_OPTIONS,
             *("ServerAliveInterval=20", "ControlMaster=auto", "ControlPersist=60", f"ControlPath={self.directory}/ssh"),
             *(f"IdentityFile={self.directory.parent}/key", f"Port={self.port(22)}"),
         )

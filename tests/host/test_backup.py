@@ -3,7 +3,6 @@
 import pytest
 
 from host import guests
-from host.group import SUITE
 from host.machine import wait_for
 
 DENIALS = """journalctl -k --grep 'apparmor="DENIED".*(backup|vzdump)' -q || true"""
@@ -11,10 +10,7 @@ DENIALS = """journalctl -k --grep 'apparmor="DENIED".*(backup|vzdump)' -q || tru
 
 @pytest.fixture(scope="module")
 def block_storage(host):
-    """Provide LVM-thin where the image has it, so that block devices and native snapshots are covered."""
-    if SUITE != "bookworm":
-        yield "local"
-        return
+    """Provide LVM-thin, so that block devices and native snapshots are covered."""
     host.run("vgs backup || { vgcreate backup /dev/vde; lvcreate --thinpool pool --size 2G backup; }")
     host.api.storage.post(storage="thin", type="lvmthin", vgname="backup", thinpool="pool")
     yield "thin"

@@ -4,19 +4,9 @@ import itertools
 
 import pytest
 
-from host import guests
-from host.group import SUITE
+from host import guests, nfs
 from host.machine import wait_for
 
-pytestmark = pytest.mark.skipif(SUITE != "bookworm", reason="only the Debian 12 image has an NFS server")
-
-SERVE = """
-mkdir -p /srv/export /etc/exports.d
-echo '/srv/export 10.78.0.0/24(rw,no_root_squash,no_subtree_check)' >/etc/exports.d/shared.exports
-printf '[nfsd]\\ngrace-time=10\\nlease-time=15\\n' >/etc/nfs.conf.d/shared.conf
-systemctl start rpcbind nfs-server
-exportfs -a
-"""
 # Logs the boot ID and counter that the guest writes to its disk, with the server's uptime.
 WATCH_STAMPS = """
 import sys, time
@@ -33,11 +23,7 @@ FIRMWARE_S = 10
 
 @pytest.fixture(scope="module")
 def shared(hosts):
-    n1, _, n3 = hosts
-    n3.run(SERVE)
-    if "shared" not in {storage["storage"] for storage in n1.api.storage.get()}:
-        n1.run(f"kvorum storage add shared --type nfs server={n3.address} export=/srv/export content=images")
-    return "shared"
+    return nfs.add_storage(hosts)
 
 
 def assert_disk_is_written(server, vmid):

@@ -11,8 +11,6 @@ from host.group import IMAGE, ROOT, SUITE, Group, managed, output
 from host.machine import wait_for
 from support import storage_contract, storage_guests
 
-pytestmark = pytest.mark.skipif(SUITE != "bookworm", reason="only Debian 12 runs the tests with several hosts")
-
 
 class ZfsGroup(Group):
     def create(self, write_disk):
