@@ -12,6 +12,7 @@ from kvorum.cli.progress import finish
 from kvorum.cli.session import Session, dry_run_option
 from kvorum.cli.terminal import connect, console_options
 from kvorum.cli.vm_verbs import add_vm_verbs
+from kvorum.config.os_presets import PRESETS, apply_preset
 from kvorum.ids import parse_vmid
 
 
@@ -30,29 +31,45 @@ add_vm_verbs(vm)
 @click.option("--id", "vmid", type=int, default=0, help="Guest ID. Default: the lowest free ID.")
 @click.option("--node", default="", shell_complete=live_names.nodes, help="Target node. Default: the connected node.")
 @click.option("--pool", default="", help="Pool to add the guest to.")
+@click.option(
+    "--os",
+    "system",
+    type=click.Choice(tuple(PRESETS)),
+    help="Choose the controller, CPU, memory, firmware, TPM and guest agent for this operating system.",
+)
 @click.option("--start", is_flag=True, help="Start the VM after creating it.")
 @dry_run_option
 @wait_option
 @output_option
 @click.pass_obj
 def create(
-    session: Session, settings: tuple[str, ...], vmid: int, node: str, pool: str, start: bool, wait: bool, output: str
+    session: Session,
+    settings: tuple[str, ...],
+    vmid: int,
+    node: str,
+    pool: str,
+    system: str | None,
+    start: bool,
+    wait: bool,
+    output: str,
 ) -> None:
     """Create a VM.
 
     KEY=VALUE settings use the same keys as the VM's config file. A disk value of STORAGE:SIZE allocates a new disk of
-    SIZE GiB.
+    SIZE GiB. Settings override the choices of --os.
 
     \b
     Examples:
-      kvorum vm create name=web memory=512 scsi0=local:4 net0=virtio,bridge=vmbr0
+      kvorum vm create --os linux name=web scsi0=local:4 net0=bridge=vmbr0
+      kvorum vm create --os windows11 sata0=local:64 ide2=local:iso/win11.iso,media=cdrom
       kvorum vm create --id 100 name=db memory=2048 cores=2 scsi0=shared:32,format=qcow2 --start
     """
     from kvorum.v1 import guest_pb2 as pb
 
-    upid = session.client.guests.create(
-        vmid, pb.GUEST_KIND_VM, parse_settings(settings), node=node, pool=pool, start=start
-    )
+    config = parse_settings(settings)
+    if system:
+        config = apply_preset(PRESETS[system], config)
+    upid = session.client.guests.create(vmid, pb.GUEST_KIND_VM, config, node=node, pool=pool, start=start)
     finish(session, upid, wait=wait, output=output)
 
 

@@ -1,17 +1,13 @@
 /** Fields that the creation wizards and the edit dialogs share. Without `node`, they use the form's node field. */
 import { canAnywhere } from "@/state";
 import { bridgeOptions, type Field, labelled, listOptions, storageOptions } from "@/ui";
+import presets from "../../../../kvorum/config/os_presets.json";
 import { NIC_MODELS } from "./config";
 
-export const OS_TYPES = {
-  l26: "Linux",
-  win11: "Windows 11, Server 2022 or 2025",
-  win10: "Windows 10, Server 2016 or 2019",
-  win8: "Windows 8 or Server 2012",
-  win7: "Windows 7 or Server 2008 R2",
-  solaris: "Solaris",
-  other: "Other",
-};
+/** The hardware that suits each operating system. `kvorum vm create --os` reads the same table. */
+const OS_PRESETS = presets.systems.map((system) => ({ ...presets.common, ...system }));
+export const osPreset = (ostype: unknown) => OS_PRESETS.find((preset) => preset.ostype === ostype) ?? presets.common;
+export const OS_TYPES = Object.fromEntries(OS_PRESETS.map(({ ostype, label }) => [ostype, label]));
 
 export const VMID: Field = { name: "vmid", label: "ID", type: "number", min: 100, required: true };
 export const POOL: Field = {

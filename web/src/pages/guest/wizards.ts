@@ -37,17 +37,18 @@ function networkStep(type: "qemu" | "lxc"): Field[] {
 
 /** Choose hardware that the installer supports without extra drivers. */
 function osDefaults(values: Values): Values {
-  const windows = isWindows(values);
-  const needsTpm = values.ostype === "win11";
-  const hasVirtio = values.ostype === "l26";
+  const preset = shared.osPreset(values.ostype);
   return {
-    bios: needsTpm ? "ovmf" : "seabios",
-    tpm: Number(needsTpm),
-    "machine.type": windows ? "q35" : "pc",
-    bus: hasVirtio ? "scsi" : "sata",
-    "net0.model": hasVirtio ? "virtio" : "e1000",
-    memory: windows ? 4096 : 2048,
-    size: windows ? 64 : 32,
+    bios: preset.bios,
+    tpm: preset.tpm,
+    "machine.type": preset.machine,
+    "agent.enabled": preset.agent,
+    bus: preset.bus,
+    "net0.model": preset.nic,
+    "cpu.cputype": preset.cpu,
+    cores: preset.cores,
+    memory: preset.memory,
+    size: preset.disk_gib,
   };
 }
 
@@ -84,9 +85,9 @@ const VM_FIELDS = [
     { name: "discard", label: "Return freed blocks to the storage (discard)", type: "checkbox", default: 1 },
   ]),
   ...step("Resources", [
-    { ...shared.CORES, default: 2 },
+    shared.CORES,
     shared.MEMORY,
-    { ...shared.CPU_TYPE, default: "x86-64-v2-AES" },
+    shared.CPU_TYPE,
     { ...shared.SOCKETS, advanced: true },
     { ...shared.BALLOON, advanced: true },
   ]),
@@ -94,15 +95,15 @@ const VM_FIELDS = [
 ];
 
 function vmParams({ iso = "none", drivers, tpm, storage, size, bus, discard, ...values }: Values): Params {
+  const preset = shared.osPreset(values.ostype);
   const disk = Number(size) > 0 && `${bus}0`;
   return {
     ...collapse(values),
-    scsihw: "virtio-scsi-single",
+    scsihw: preset.scsihw,
     ...(disk && { [disk]: formatProperties({ "": `${storage}:${size}`, discard: discard ? "on" : "" }) }),
     ide2: `${iso},media=cdrom`,
     sata1: drivers && `${drivers},media=cdrom`,
-    efidisk0:
-      values.bios === "ovmf" ? `${storage}:1,efitype=4m,pre-enrolled-keys=${Number(isWindows(values))}` : undefined,
+    efidisk0: values.bios === "ovmf" ? `${storage}:1,efitype=4m,pre-enrolled-keys=${preset.secure_boot}` : undefined,
     tpmstate0: tpm ? `${storage}:1,version=v2.0` : undefined,
     boot: `order=${[disk, "ide2", values["net0.bridge"] && "net0"].filter(Boolean).join(";")}`,
   };
