@@ -288,6 +288,18 @@ def test_unprivileged_container_root_is_remapped_on_host(host: Host, vmid: int) 
         host.agent.call("start", vmid, config=CONFIG)
 
 
+@pytest.mark.parametrize("vmid", [CONFIG + "unprivileged: 1\n"], indirect=True)
+def test_a_container_with_its_own_id_mapping_uses_a_closed_directory(host: Host, vmid: int) -> None:
+    data = host.directory / f"closed-{vmid}" / "data"
+    data.mkdir(parents=True)
+    data.parent.chmod(0o700)
+    config = CONFIG + "unprivileged: 1\nmp0: local:data,mp=/data\n"
+    config += "lxc.idmap: u 0 100000 65536\nlxc.idmap: g 0 100001 65535\n"
+    host.agent.call("start", vmid, config=config, mounts={"mp0": str(data)})
+    shell(host, vmid, "touch /data/mine")
+    assert (data / "mine").stat().st_gid == 100_001
+
+
 def loop_devices(path: Path) -> str:
     return subprocess.run(["losetup", "--associated", str(path)], check=True, capture_output=True, text=True).stdout
 

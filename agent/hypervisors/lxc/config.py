@@ -148,8 +148,9 @@ def _root(guest: Guest, host: LxcHost) -> list[str]:
     match root.format:
         case "subvol":
             options = ",".join(_mount_options(guest.config, root))
+            path = mounted_at(guest.vmid, root, host) if is_premounted(guest.config, root) else _plain_path(root)
             return [
-                f"lxc.rootfs.path = dir:{_plain_path(root)}",
+                f"lxc.rootfs.path = dir:{path}",
                 *([f"lxc.rootfs.options = {options}"] if options else []),
             ]
         case "raw":
@@ -179,15 +180,18 @@ def _hooks(guest: Guest, host: LxcHost) -> list[str]:
 
 
 def _images(guest: Guest, host: LxcHost) -> list[str]:
-    """Return the config lines that mount the container's disk images.
+    """Return the config lines that mount the volumes for which `is_premounted` holds.
 
     Mounts are made in the monitor's mount namespace, so they disappear however it exits. liblxc's `loop:` type is
     unusable because it opens the loop device after the container's device limits already forbid that.
     """
-    images = [volume for volume in guest.volumes if is_image(guest.config, volume)]
     lines = []
-    for volume in images:
+    for volume in (volume for volume in guest.volumes if is_premounted(guest.config, volume)):
         target = mounted_at(guest.vmid, volume, host)
+        if volume.format == "subvol":
+            lines.append(f"lxc.hook.pre-start = mount --rbind --make-rslave {_plain_path(volume)} {target}")
+            lines.append(f"lxc.hook.post-stop = umount --lazy {target}")
+            continue
         options = ",".join(
             ["defaults" if isinstance(volume.source, BlockSource) else "loop", *_mount_options(guest.config, volume)]
         )
@@ -209,7 +213,7 @@ def _mount_points(guest: Guest, host: LxcHost) -> list[str]:
         if key not in volumes:
             raise ConfigError(f"{key} has no volume", field=key)
         volume = volumes[key]
-        path = mounted_at(guest.vmid, volume, host) if is_image(guest.config, volume) else volume.path
+        path = mounted_at(guest.vmid, volume, host) if is_premounted(guest.config, volume) else volume.path
         if volume.format not in {"subvol", "raw"}:
             raise Unsupported(f"{key}: a container cannot have a {volume.format} volume", remedy="use subvol or raw")
         target = mount_target(key, parse_properties(value, default_key="volume", field=key))
@@ -218,9 +222,14 @@ def _mount_points(guest: Guest, host: LxcHost) -> list[str]:
     return lines
 
 
-def is_image(config: GuestConfig, volume: Volume) -> bool:
-    """Return whether the volume is a file system image. A bind mount (`mp0: /srv/data,mp=/data`) never is."""
-    return volume.format == "raw" and not config.get(volume.key, "").startswith("/")
+def is_premounted(config: GuestConfig, volume: Volume) -> bool:
+    """Return whether a hook mounts the volume first. A bind mount (`mp0: /srv/data,mp=/data`) never is.
+
+    That applies to images, and to directories if the container has its own ID mapping: liblxc mounts as the container's
+    root user, and storages admit only the default one.
+    """
+    needs_hook = volume.format == "raw" or (volume.format == "subvol" and "lxc.idmap" in config)
+    return needs_hook and not config.get(volume.key, "").startswith("/")
 
 
 def mounted_at(vmid: Vmid, volume: Volume, host: LxcHost) -> Path:

@@ -38,7 +38,7 @@ from .config import (
     MARKER,
     LxcHost,
     container_cgroup,
-    is_image,
+    is_premounted,
     live_limits,
     lxc_config,
     monitor_cgroup,
@@ -317,7 +317,7 @@ class LxcDriver:
         if devices:
             path.with_name("devices").mkdir(exist_ok=True)
         for volume in guest.volumes:
-            if is_image(config, volume):
+            if is_premounted(config, volume):
                 mounted_at(vmid, volume, host).mkdir(exist_ok=True)
         # liblxc appends to its log, so errors from the previous start would be attributed to this one.
         self._log_path(vmid).unlink(missing_ok=True)

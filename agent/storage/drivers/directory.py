@@ -9,7 +9,7 @@ from pathlib import Path
 
 from agent.host import qemu_user
 from agent.host.commands import run, run_long
-from agent.storage import images
+from agent.storage import images, permissions
 from agent.storage.driver import (
     Clones,
     Renames,
@@ -51,17 +51,35 @@ class DirectoryStorage(FileStorage, Snapshots, Clones, Renames):
 
     async def activate(self, name: str, *, snapshot: str = "", local: bool = False) -> Source:
         source = await super().activate(name, snapshot=snapshot, local=local)
-        if self.options.is_shared and self.parse(name).content is Content.images and not snapshot:
-            await self._in_time("activate", lambda: self._assign_to_qemu(name))
+        content = self.parse(name).content
+        if content is Content.rootdir:
+            await self._in_time("activate", lambda: self._close_directory(name))
+        elif content is Content.images and not snapshot:
+            await self._in_time("activate", lambda: self._grant_to_qemu(name, local=local))
         return source
 
-    def _assign_to_qemu(self, name: str) -> None:
-        """Give QEMU's user an image and its bases. libvirt would reset the owner while another node uses them."""
+    def _close_directory(self, name: str) -> None:
+        """Keep local users away from a volume, if it is a container's directory."""
+        volume = self.parse(name)
+        if volume.content is Content.rootdir:
+            directory = self._root / volume.path.parent
+            self._require_inside(directory)
+            permissions.admit_all(directory.parent)
+            permissions.reserve_for_containers(directory)
+
+    def _grant_to_qemu(self, name: str, *, local: bool) -> None:
+        """Let QEMU reach an image and its bases."""
+        if local and permissions.is_reserved_for_containers(self._root / self.parse(name).path.parent):
+            return
         owner, seen = qemu_user.ids(), set()
+        permissions.admit_all(self._root / "images")
         while name and name not in seen:
             seen.add(name)
             path = self.path(name)
-            if path.lstat().st_uid != owner[0]:
+            for directory in {self._root / self.parse(name).path.parent, path.parent}:
+                permissions.admit_qemu(directory)
+            # On shared storage, libvirt would reset the owner while another node uses the image.
+            if self.options.is_shared and path.lstat().st_uid != owner[0]:
                 try:
                     os.chown(path, *owner, follow_symlinks=False)
                 except OSError as error:
@@ -111,6 +129,7 @@ class DirectoryStorage(FileStorage, Snapshots, Clones, Renames):
         path = self.path(name)
         with lock_of(self._root):
             self._make_directory(path.parent)
+            self._close_directory(name)
             try:
                 if self.parse(name).format == ImageFormat.subvol:
                     path.mkdir(mode=0o755)
@@ -124,6 +143,7 @@ class DirectoryStorage(FileStorage, Snapshots, Clones, Renames):
 
     async def rename(self, name: str, new_name: str) -> None:
         await self._move(self.path(name), self.path(new_name))
+        await self._in_time("rename", lambda: self._close_directory(new_name))
 
     async def _move(self, old: Path, new: Path) -> None:
         def move() -> None:

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from agent.host.commands import run
-from agent.storage import mounts
+from agent.storage import mounts, permissions
 from agent.storage.driver import Clones, Renames, Snapshots, Status, StorageType, VolumeInfo
 from agent.storage.environment import local_lock
 from agent.storage.naming import ImageFormat, owner_of_name
@@ -80,6 +80,15 @@ async def _wait_for_zvol(link: Path, dataset: str) -> None:
     raise Unreachable(f"{link} leads to another volume", remedy="run 'udevadm trigger'")
 
 
+def _close_parent(volume: Path, pool: str) -> None:
+    """Keep local users away from the storage's mount point, unless it holds anything but guest volumes."""
+    mount = mounts.containing(volume.parent)
+    if (mount.target, mount.source) == (volume.parent, pool) and all(
+        owner_of_name(one.name.removeprefix("view_")) for one in volume.parent.iterdir()
+    ):
+        permissions.reserve_for_containers(volume.parent)
+
+
 class ZfsStorage(PoolStorage, Snapshots, Clones, Renames):
     @property
     def pool(self) -> str:
@@ -143,6 +152,8 @@ class ZfsStorage(PoolStorage, Snapshots, Clones, Renames):
         path = Path(values.get("mountpoint", ""))
         if not mounts.is_mounted(path):
             raise Unreachable(f"dataset {dataset} is not mounted at {path}", remedy="check its mountpoint property")
+        if "/" in self.pool:
+            await asyncio.to_thread(_close_parent, path, self.pool)
         return DirectorySource(path)
 
     async def deactivate(self, name: str, *, snapshot: str = "") -> None:
