@@ -6,9 +6,7 @@ accepting connections. SIGTERM shuts it down cleanly.
 
 import argparse
 import asyncio
-import concurrent.futures.thread
 import ctypes
-import encodings.idna
 import logging
 import os
 import pwd
@@ -20,7 +18,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from gateway import static_files, tls
+from gateway import private_checkout, static_files, tls
 from gateway.agent import AgentChannel
 from gateway.routes import OPERATIONS, ROUTER
 from gateway.server import Gateway
@@ -34,8 +32,6 @@ SHUTDOWN_S = 5.0
 BACKLOG = 512
 FILES_MAX = 8192
 _PR_SET_NO_NEW_PRIVS = 38
-# Python imports these lazily, which fails after dropping privileges if it is installed under /root.
-_LOADED_EARLY = (concurrent.futures.thread, encodings.idna)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -86,6 +82,7 @@ def drop_privileges(user: str) -> None:
         account = pwd.getpwnam(user)
         if account.pw_uid == 0:
             raise OSError("the gateway user must not be root")
+        private_checkout.keep_importable()
         os.setgroups([account.pw_gid])
         os.setresgid(account.pw_gid, account.pw_gid, account.pw_gid)
         os.setresuid(account.pw_uid, account.pw_uid, account.pw_uid)
