@@ -21,7 +21,7 @@ def keep_importable() -> None:
     aliases = {
         path: f"/proc/self/fd/{os.open(path, os.O_PATH | os.O_DIRECTORY)}"
         for path in sorted(set(directories), key=len, reverse=True)
-        if os.path.isdir(path) and _is_hidden(Path(path))
+        if Path(path).is_dir() and _is_hidden(Path(path))
     }
 
     def alias(path: str) -> str:

@@ -2,7 +2,7 @@ version: v2
 lint:
   use:
     - STANDARD
-# `make check` compares with the released commit (tools/proto-breaking).
+# `make check` compares with each release (tools/proto-breaking).
 breaking:
   use:
     - PACKAGE

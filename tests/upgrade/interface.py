@@ -1,4 +1,7 @@
-"""Prints the public interface of the importable `kvorum` package, one sorted line per name, parameter or CLI option."""
+"""Prints the public interface of the importable Kvorum, one sorted line per name, parameter, CLI option or REST field.
+
+A line that ends in " is required" states a demand on callers. All others state something that callers may use.
+"""
 
 import importlib
 import inspect
@@ -7,7 +10,10 @@ import pkgutil
 import click
 
 import kvorum
+from gateway.main import OPERATIONS
 from kvorum.cli.main import root
+
+VARIADIC = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
 
 
 def parameters(name, function):
@@ -16,6 +22,8 @@ def parameters(name, function):
             yield f"{name}({parameter.name}=)"
         if parameter.kind is parameter.POSITIONAL_OR_KEYWORD:
             yield f"{name}({position}: {parameter.name})"
+        if parameter.default is parameter.empty and parameter.kind not in VARIADIC:
+            yield f"{name} | {parameter.name} is required"
 
 
 def members(name, owner, module):
@@ -36,10 +44,36 @@ def options(name, command):
     for parameter in command.params:
         if isinstance(parameter, click.Option):
             yield from (f"{name} {flag}" for flag in (*parameter.opts, *parameter.secondary_opts))
+            if isinstance(parameter.type, click.Choice):
+                yield from (f"{name} {max(parameter.opts, key=len)}={choice}" for choice in parameter.type.choices)
+        if parameter.required:
+            yield f"{name} | {parameter.name} is required"
     if isinstance(command, click.Group):
         context = click.Context(command)
         for child in command.list_commands(context):
             yield from options(f"{name} {child}", command.get_command(context, child))
+
+
+def fields(name, schema):
+    yield name
+    if schema.kind.name not in ("null", "anything"):
+        yield f"{name}: {schema.kind.name}"
+    if schema.items:
+        yield from fields(f"{name}[]", schema.items)
+    for key, inner in schema.properties.items():
+        yield from fields(f"{name}.{key}", inner)
+
+
+def routes():
+    for operation in OPERATIONS:
+        name = f"{operation.method} {operation.path}"
+        yield name
+        yield from fields(f"{name} returns data", operation.result)
+        for key, schema in operation.parameters.items():
+            yield f"{name} {key}"
+            yield from (f"{name} {key}={choice}" for choice in schema.choices)
+            if not schema.optional and schema.default is None:
+                yield f"{name} | {key} is required"
 
 
 def lines():
@@ -47,6 +81,7 @@ def lines():
         if not found.name.startswith("kvorum.v1") and not found.name.endswith("__main__"):
             yield from members(found.name, importlib.import_module(found.name), found.name)
     yield from options("kvorum", root)
+    yield from routes()
 
 
 if __name__ == "__main__":

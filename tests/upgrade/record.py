@@ -1,12 +1,16 @@
-"""Records a data directory with the released commit: `PYTHONPATH=tests python -m upgrade.record`.
+"""Records a release's interface and data by running it: `PYTHONPATH=tests python -m upgrade.record VERSION [PART...]`.
 
-Run it once per release and keep the earlier archives. The keys in an archive belong to a discarded test cluster.
+Add the release to `tools/releases` first, and keep the earlier records. The parts are `interface`, `store` and
+`cluster`. The keys in an archive belong to a discarded test cluster.
 """
 
+import lzma
+import sys
 import tarfile
 from pathlib import Path
 
-from upgrade import release
+from upgrade import recorded_cluster
+from upgrade.release import DATA, RELEASES, populate
 
 # Runs under the release. It adds a copy of the store that has a snapshot, and lists what the release itself reads.
 DESCRIBE = """
@@ -25,18 +29,30 @@ files = {o.join(at): [n.version, n.content.hex()] for at, n in o.walk(loaded.sta
 """
 
 
-def main():
-    with release.released_lab(1) as lab:
+def record_interface(release):
+    text = release.run(Path(__file__).with_name("interface.py").read_text())
+    (DATA / f"{release}-interface.txt.xz").write_bytes(lzma.compress(text.encode(), preset=9 | lzma.PRESET_EXTREME))
+
+
+def record_store(release):
+    with release.lab(1) as lab:
         node = lab.node("n1")
-        release.populate(node)
+        populate(node)
         node.stop_unit("agent")
         node.kill()
         state = node.layout.disk / "var/lib/kvorum"
-        release.run_released(DESCRIBE, state)
-        with tarfile.open(Path(__file__).with_name("data") / f"{release.COMMIT[:7]}.tar.xz", "w:xz") as archive:
+        release.run(DESCRIBE, state)
+        with tarfile.open(DATA / f"{release}.tar.xz", "w:xz") as archive:
             for name in ("node.json", "clusterfs", "with-snapshot", "tasks", "audit", "graphs.sqlite", "expected.json"):
                 archive.add(state / name, name)
 
 
+def main(version, *parts):
+    (release,) = (one for one in RELEASES if one.version == version)
+    recorders = {"interface": record_interface, "store": record_store, "cluster": recorded_cluster.record}
+    for part in parts or recorders:
+        recorders[part](release)
+
+
 if __name__ == "__main__":
-    main()
+    main(*sys.argv[1:])

@@ -1,13 +1,16 @@
-"""Runs a lab on the released commit, and switches its nodes to this checkout one at a time."""
+"""Runs a lab on a release from `tools/releases`, and switches its nodes to this checkout one at a time."""
 
 import secrets
 import subprocess
 import sys
 import sysconfig
+import tomllib
 import venv
 from contextlib import contextmanager
+from dataclasses import dataclass
 from pathlib import Path
 
+from kvorum.errors import PASSING
 from kvorum.v1.guest_pb2 import GUEST_KIND_CONTAINER, GUEST_KIND_VM
 from lab.boot import DAEMONS
 from lab.cluster import Lab
@@ -15,48 +18,71 @@ from lab.cluster import Lab
 from cluster.guest_lab import BUSYBOX, TEMPLATE, beat_after, client_of, micro
 
 ROOT = Path(__file__).resolve().parents[2]
-COMMIT = (ROOT / "tools/released-commit").read_text().strip()
-HOME = Path(sys.prefix) / f"release-{COMMIT[:7]}"
-PYTHON = HOME / "bin/python"
+DATA = Path(__file__).with_name("data")
 # First on the release's module path. Each node has its own /var/lib/kvorum, so a link there upgrades only that node.
 OVERRIDE = "/var/lib/kvorum/upgraded-source"
 PASSWORD = "upgrade-test-password"
 
 
-def install():
-    """Create a virtualenv with the release's source and this checkout's dependencies."""
-    if (HOME / "complete").exists():
-        return
-    venv.create(HOME, clear=True, symlinks=True)
-    source = HOME / "source"
-    source.mkdir()
-    archive = subprocess.check_output(["git", "-c", f"safe.directory={ROOT}", "archive", COMMIT], cwd=ROOT)
-    subprocess.run(["tar", "x"], input=archive, cwd=source, check=True)
-    protos = [path.relative_to(source) for path in source.glob("proto/kvorum/v1/*.proto")]
-    protoc = [sys.executable, "-m", "grpc_tools.protoc", "-Iproto", "--python_out=.", "--grpc_python_out=."]
-    subprocess.run([*protoc, *protos], cwd=source, check=True)
-    (source / "kvorum/v1/__init__.py").touch()
-    packages = next(HOME.glob("lib/*/site-packages"))
-    (packages / "kvorum.pth").write_text(f"{OVERRIDE}\n{source}\n{sysconfig.get_path('purelib')}\n")
-    for name, file in {**DAEMONS, "kvorum": "kvorum/cli/main.py"}.items():
-        module = file.removesuffix(".py").replace("/", ".")
-        script = HOME / "bin" / name
-        script.write_text(f"#!{PYTHON}\nfrom {module} import main\nraise SystemExit(main())\n")
-        script.chmod(0o755)
-    (HOME / "complete").touch()
+@dataclass(frozen=True)
+class Release:
+    version: str
+    commit: str
+
+    def __str__(self):
+        return self.version
+
+    @property
+    def home(self):
+        return Path(sys.prefix) / f"release-{self.version}"
+
+    def install(self):
+        """Create a virtualenv with the release's source and this checkout's dependencies."""
+        if (self.home / "complete").exists():
+            return
+        venv.create(self.home, clear=True, symlinks=True)
+        source = self.home / "source"
+        source.mkdir()
+        archive = subprocess.check_output(["git", "-c", f"safe.directory={ROOT}", "archive", self.commit], cwd=ROOT)
+        subprocess.run(["tar", "x"], input=archive, cwd=source, check=True)
+        protos = [path.relative_to(source) for path in source.glob("proto/kvorum/v1/*.proto")]
+        protoc = [sys.executable, "-m", "grpc_tools.protoc", "-Iproto", "--python_out=.", "--grpc_python_out=."]
+        subprocess.run([*protoc, *protos], cwd=source, check=True)
+        (source / "kvorum/v1/__init__.py").touch()
+        packages = next(self.home.glob("lib/*/site-packages"))
+        (packages / "kvorum.pth").write_text(f"{OVERRIDE}\n{source}\n{sysconfig.get_path('purelib')}\n")
+        write_metadata(source, packages / "kvorum-0.dist-info")
+        for name, file in {**DAEMONS, "kvorum": "kvorum/cli/main.py"}.items():
+            module = file.removesuffix(".py").replace("/", ".")
+            script = self.home / "bin" / name
+            script.write_text(f"#!{self.home}/bin/python\nfrom {module} import main\nraise SystemExit(main())\n")
+            script.chmod(0o755)
+        (self.home / "complete").touch()
+
+    def run(self, code, *arguments):
+        """Run Python code under the release and return its output."""
+        self.install()
+        return subprocess.check_output([self.home / "bin/python", "-P", "-c", code, *map(str, arguments)], text=True)
+
+    @contextmanager
+    def lab(self, nodes):
+        name = f"upgrade{secrets.token_hex(2)}"
+        with Lab(name) as lab:
+            self.run(f"from lab.cluster import Lab; Lab({name!r}).up({nodes})")
+            yield lab
 
 
-def run_released(code, *arguments):
-    return subprocess.check_output([PYTHON, "-P", "-c", code, *map(str, arguments)], text=True)
+def write_metadata(source, directory):
+    """Give the release its own version and entry points, in place of this checkout's."""
+    project = tomllib.loads((source / "pyproject.toml").read_text())["project"]
+    directory.mkdir()
+    (directory / "METADATA").write_text(f"Metadata-Version: 2.1\nName: kvorum\nVersion: {project['version']}\n")
+    with (directory / "entry_points.txt").open("w") as file:
+        for group, points in project["entry-points"].items():
+            print(f"[{group}]", *(f"{name} = {target}" for name, target in points.items()), sep="\n", file=file)
 
 
-@contextmanager
-def released_lab(nodes):
-    install()
-    name = f"upgrade{secrets.token_hex(2)}"
-    with Lab(name) as lab:
-        run_released(f"from lab.cluster import Lab; Lab({name!r}).up({nodes})")
-        yield lab
+RELEASES = [Release(*line.split()) for line in (ROOT / "tools/releases").read_text().splitlines()]
 
 
 def populate(node):
@@ -77,6 +103,15 @@ def populate(node):
             client.tasks.wait(upid)
         client.ha.add("vm:102")
         return {vmid: beat_after(client, vmid, 0)[0] for vmid in (100, 101, 102)}
+
+
+def is_serving(node):
+    try:
+        with client_of(node) as client:
+            client.store.write(f"{node.name}.txt", b"up")
+            return not client.cluster.status().missing_nodes and not client.guests.list().unreachable_nodes
+    except PASSING:
+        return False
 
 
 def upgrade(node):

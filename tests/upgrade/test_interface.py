@@ -1,20 +1,52 @@
-"""The released Python names, parameters and CLI options still exist. `interface.py` recorded them at the release."""
+"""The released Python names, CLI options and REST routes still exist. `interface.py` recorded them at each release."""
 
 import lzma
+import re
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
+
+import pytest
+from upgrade.release import DATA, RELEASES, ROOT
 
 from kvorum.client import client, connection
 
-HERE = Path(__file__).parent
+# Wrong descriptions that a later release corrected. 0.1.0 listed the options of VMs for containers and the reverse,
+# and gave two fields another type than Proxmox VE does. The record of 0.2.0 guards these routes.
+CORRECTED = {
+    "0.1.0": re.compile(
+        r"\w+ /nodes/{node}/(qemu|lxc)(/{vmid}/config)? (?!\|)|.* returns data\.local_disks\[\]: string"
+    )
+}
 
 
-def test_nothing_released_is_removed_renamed_or_reordered():
-    released = lzma.decompress((HERE / "data/77d9918-interface.txt.xz").read_bytes()).decode().splitlines()
-    current = subprocess.check_output([sys.executable, "-P", HERE / "interface.py"], text=True)
+@pytest.fixture(scope="module")
+def current():
+    text = subprocess.check_output([sys.executable, "-P", Path(__file__).with_name("interface.py")], text=True)
     # These two have moved, and are still importable from their old module.
     assert (connection.Client, connection.connect) == (client.Client, client.connect)
-    current += current.replace("kvorum.client.client.", "kvorum.client.connection.")
-    assert len(released) > 3000
-    assert sorted(set(released) - set(current.splitlines())) == []
+    return set((text + text.replace("kvorum.client.client.", "kvorum.client.connection.")).splitlines())
+
+
+@pytest.fixture(params=RELEASES, ids=str)
+def released(request):
+    lines = lzma.decompress((DATA / f"{request.param}-interface.txt.xz").read_bytes()).decode().splitlines()
+    assert len(lines) > 3000
+    corrected = CORRECTED.get(request.param.version)
+    return {line for line in lines if not (corrected and corrected.match(line))}
+
+
+def test_nothing_released_is_removed_renamed_or_reordered(released, current):
+    assert sorted(line for line in released - current if not line.endswith(" is required")) == []
+
+
+def test_nothing_released_requires_a_new_argument(released, current):
+    demands = (line for line in current - released if line.endswith(" is required"))
+    assert sorted(line for line in demands if line.partition(" | ")[0] in released) == []
+
+
+def test_the_version_is_not_older_than_a_release():
+    version = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
+    versions = [tuple(map(int, str(one).split("."))) for one in (*RELEASES, version)]
+    assert versions == sorted(versions)

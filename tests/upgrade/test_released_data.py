@@ -4,9 +4,9 @@ import json
 import sqlite3
 import subprocess
 from contextlib import closing
-from pathlib import Path
 
 import pytest
+from upgrade.release import DATA, RELEASES
 
 from agent.access import cache
 from agent.access.authz.permissions import may
@@ -21,10 +21,10 @@ from kvorum import audit
 from kvorum.node import load_identity
 
 
-@pytest.fixture(scope="module", params=["77d9918"])
+@pytest.fixture(scope="module", params=RELEASES[:1], ids=str)
 def data(request, tmp_path_factory):
     directory = tmp_path_factory.mktemp("released")
-    archive = Path(__file__).with_name("data") / f"{request.param}.tar.xz"
+    archive = DATA / f"{request.param}.tar.xz"
     subprocess.run(["tar", "xf", archive], cwd=directory, check=True)
     return directory
 

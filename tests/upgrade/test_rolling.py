@@ -1,14 +1,14 @@
-"""A rolling upgrade from the released commit, with guests running."""
+"""A rolling upgrade from each release, with guests running."""
 
 import json
 
 import pytest
-from upgrade import release
+from upgrade.release import PASSWORD, RELEASES, is_serving, populate, upgrade
 
-from kvorum.errors import PASSING, KvorumError
 from kvorum.node import AGENT_SOCKET
+from kvorum.v1.guest_pb2 import GUEST_KIND_VM
 
-from cluster.guest_lab import beat_after, beats, client_of, state, until
+from cluster.guest_lab import beat_after, beats, client_of, micro, state, until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.soak, pytest.mark.timeout(900)]
 
@@ -19,6 +19,18 @@ READS = [
     *(f"{noun} status" for noun in STATUSES),
     *("vm status 100", "ct status 101", "node show n1", "role show PVEVMUser", "store show notes.txt"),
     *("user show alice@pve", "realm show pve", "certificate show"),
+]
+READS_SINCE_0_2 = [
+    *(f"{noun} list" for noun in ("backup", "backup job", "mapping", "network", "replication", "sdn")),
+    *(
+        "backup status",
+        "config check",
+        "firewall show cluster",
+        "sdn addresses",
+        "sdn status",
+        "vm pending 100",
+        "vm snapshots 100",
+    ),
 ]
 
 
@@ -33,18 +45,10 @@ def fields(value, path):
             yield from fields(item, f"{path}[]")
 
 
-def cli_fields(node):
-    outputs = {read: node.run(["kvorum", *read.split(), "-o", "json"]).stdout for read in READS}
+def cli_fields(node, release):
+    reads = READS if release.version == "0.1.0" else READS + READS_SINCE_0_2
+    outputs = {read: node.run(["kvorum", *read.split(), "-o", "json"]).stdout for read in reads}
     return {field for read, output in outputs.items() for field in fields(json.loads(output), read)}
-
-
-def is_serving(node):
-    try:
-        with client_of(node) as client:
-            client.store.write(f"{node.name}.txt", b"up")
-            return not client.cluster.status().missing_nodes and not client.guests.list().unreachable_nodes
-    except PASSING:
-        return False
 
 
 def assert_still_running(client, boots):
@@ -54,34 +58,41 @@ def assert_still_running(client, boots):
         assert beats(client, vmid)[-1][0] == boot
 
 
-def test_guests_and_data_survive_a_rolling_upgrade():
-    with release.released_lab(3) as lab:
+def runs_release(node, release):
+    """True if the node's agent runs the release's code."""
+    with client_of(node) as client:
+        return client.cluster.status().version == release.run("import kvorum; print(kvorum.__version__, end='')")
+
+
+@pytest.mark.parametrize("release", RELEASES, ids=str)
+def test_guests_and_data_survive_a_rolling_upgrade(release):
+    with release.lab(3) as lab:
         n1, n2, n3 = lab.nodes
-        boots = release.populate(n1)
+        boots = populate(n1)
         with client_of(n1) as client:
             history = list(client.history.changes("notes.txt", with_content=True))
             tasks = {task.upid for task in client.tasks.each()}
             audit = list(client.access.audit(node="n1"))
         assert len(history) == 2 and tasks and audit
-        released_fields = cli_fields(n1)
+        released_fields = cli_fields(n1, release)
 
         # The migrations go from old to new, from new to old, and from new to new.
         for node, target in ((n2, "n2"), (n1, "n3"), (n3, "n2")):
-            with client_of(node) as client, pytest.raises(KvorumError):
-                client.config.check()  # the release lacks this call
-            release.upgrade(node)
+            assert runs_release(node, release)
+            upgrade(node)
             until(lambda: all(map(is_serving, lab.nodes)), "all nodes to serve")
+            assert not runs_release(node, release)
             with client_of(node) as client:
                 assert list(client.config.check().problems) == []
                 client.tasks.wait(client.guests.migrate(100, target))
                 assert client.guests.get(100).node == f"nodes/{target}"
                 assert_still_running(client, boots)
-                assert client.access.login("alice@pve", release.PASSWORD).ticket
+                assert client.access.login("alice@pve", PASSWORD).ticket
                 assert list(client.history.changes("notes.txt", with_content=True)) == history
 
-        assert sorted(released_fields - cli_fields(n1)) == []
+        assert sorted(released_fields - cli_fields(n1, release)) == []
         old_client = "import kvorum, sys; print(*(g.vmid for g in kvorum.connect(sys.argv[1]).guests.list().guests))"
-        assert release.run_released(old_client, f"unix:{n2.path(AGENT_SOCKET)}") == "100 101 102\n"
+        assert release.run(old_client, f"unix:{n2.path(AGENT_SOCKET)}") == "100 101 102\n"
         with client_of(n2) as client:
             assert tasks <= {task.upid for task in client.tasks.each()}
             assert list(client.access.audit(node="n1"))[: len(audit)] == audit
@@ -90,3 +101,22 @@ def test_guests_and_data_survive_a_rolling_upgrade():
             assert state(client, 101) == "running"
             n1.kill()
             until(lambda: any(boot != boots[102] for boot, _ in beats(client, 102)), "the failover", patience_s=180)
+
+
+@pytest.mark.parametrize("release", RELEASES[1:], ids=str)
+def test_a_snapshot_with_ram_resumes_after_the_upgrade(release):
+    with release.lab(1) as lab:
+        node = lab.node("n1")
+        with client_of(node) as client:
+            devices = {"scsi1": "local:0.01,format=qcow2", "net0": "virtio,bridge=vmbr0", "ide2": "local:cloudinit"}
+            client.tasks.wait(client.guests.create(100, GUEST_KIND_VM, micro("local", **devices), start=True))
+            boot, before = beat_after(client, 100, 1)
+            client.tasks.wait(client.snapshots.create(100, "ram", with_ram=True))
+            client.tasks.wait(client.guests.stop(100))
+            seen = len(beats(client, 100))
+        upgrade(node)
+        until(lambda: is_serving(node), "the node to serve")
+        with client_of(node) as client:
+            client.tasks.wait(client.snapshots.rollback(100, "ram"))
+            resumed = until(lambda: beats(client, 100)[seen:], "output after the rollback")[0]
+            assert resumed[0] == boot and resumed[1] > before
