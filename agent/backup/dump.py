@@ -4,6 +4,7 @@ The guest's queue slot is held only while a point in time is captured. `lock: ba
 stop, by a user or by HA, never waits for it.
 """
 
+import socket
 import uuid
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, suppress
@@ -11,10 +12,11 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path, PurePosixPath
 
-from agent.guests.context import OperationContext, resolve, resolve_disk
+from agent.guests.context import OperationContext, resolve_disk
 from agent.guests.disk_config import Disk, used_disks
 from agent.guests.hooks import run_hook
 from agent.guests.inventory import GuestFile, GuestKind
+from agent.guests.liveness import Exit, Process, find_process
 from agent.guests.power import check_lease, start_now
 from agent.guests.preflight import local_obstacles
 from agent.guests.quiesce import frozen, paused
@@ -24,14 +26,14 @@ from agent.host import qemu_user
 from agent.host.commands import run_long
 from agent.host.pipeline import Stage
 from agent.hypervisors.capabilities import BlockJobs
-from agent.hypervisors.driver import RunState
+from agent.hypervisors.driver import Guest, RunState
 from agent.storage import Storages
 from agent.storage.driver import SnapshotMethod
 from agent.storage.filesystem import mounted
 from agent.store.edit import load
 from agent.tasks import TaskHandle, undoing
 from kvorum.config.backup import BackupOptions
-from kvorum.errors import KvorumError, NotFound, Refused
+from kvorum.errors import KvorumError, NotFound, Refused, TaskFailed
 from kvorum.ids import Vmid, Volid
 from kvorum.node import RUN
 from kvorum.preflight import require_none
@@ -57,6 +59,10 @@ SOCKETS = RUN / "backup"
 _RESTART = "restart"
 
 
+class PoweredOffError(TaskFailed):
+    """The VM powered itself off, which ended the export of its disks."""
+
+
 @dataclass
 class GuestBackup:
     host: OperationContext
@@ -66,12 +72,32 @@ class GuestBackup:
     options: BackupOptions
     hook: Callable[[str], Awaitable[None]]
     _stack: AsyncExitStack = field(default_factory=AsyncExitStack)
+    # The guest's process, while the backup depends on it.
+    _process: Process | None = None
 
     async def write(self, volid: Volid, notes: str) -> None:
+        """Write the archive. Raises TaskFailed if the guest died meanwhile, even if the archive is complete."""
+        try:
+            await self._write(volid, notes)
+        except KvorumError as error:
+            if self._process and (how := await self._exit(wait_s=1.0)):
+                cause = PoweredOffError if how is Exit.powered_off else TaskFailed
+                raise cause(self._process.describe(how)) from error
+            raise
+        if self._process and (how := await self._exit()) in (Exit.crashed, Exit.unknown):
+            raise TaskFailed(f"{self._process.describe(how)}; {volid} is complete")
+
+    async def _exit(self, wait_s: float = 0.0) -> Exit | None:
+        with suppress(KvorumError):
+            return await self._process.exit(wait_s=wait_s) if self._process else None
+        return None
+
+    async def _write(self, volid: Volid, notes: str) -> None:
         host, handle, vmid = self.host, self.space.handle, self.file.vmid
         try:
             async with host.queue.turn(vmid, "backup", timeout_s=60 * self.options.number("lockwait") + 1):
                 self.file = await host.own_unlocked(vmid, handle)
+                self._process = await find_process(host, self.file)
                 is_running = await self._check()
                 after_crash(handle, RELEASE_GUEST, vmid=str(vmid), markers=str(self.space.private))
                 host.backing_up.add(vmid)
@@ -96,6 +122,13 @@ class GuestBackup:
     @property
     def _disks(self) -> list[Disk]:
         return included_disks(self.file.config, self.file.kind)
+
+    @property
+    def _guest(self) -> Guest:
+        """Return the guest with only the included disks, because the storages of others may be unavailable."""
+        file = self.file
+        volumes = tuple(resolve_disk(disk, file.kind, self.storages) for disk in self._disks)
+        return Guest(file.vmid, file.config, volumes, file.node, file.generation)
 
     async def _check(self) -> bool:
         """Refuse a backup that cannot work, and return whether the guest is running or paused."""
@@ -129,6 +162,7 @@ class GuestBackup:
         timeout_s = 60 * self.options.number("stopwait")
         marker = self.space.private / _RESTART
         marker.write_text(str(timeout_s))
+        self._process = None
         try:
             await host.drivers[self.file.kind].shutdown(self.file.vmid, timeout_s=timeout_s)
         except KvorumError:
@@ -150,7 +184,8 @@ class GuestBackup:
                 await self._shut_down()
                 await start_now(host, handle, await host.own(self.file.vmid), is_paused=True)
                 self.file = await host.own(self.file.vmid)
-            guest = resolve(self.file, self.storages)
+                self._process = await find_process(host, self.file)
+            guest = self._guest
             async with AsyncExitStack() as stack:
                 await stack.enter_async_context(frozen(host, handle, self.file, guest))
                 if self.options["mode"] == "suspend" or any(disk.key in FIRMWARE_KEYS for disk in self._disks):
@@ -161,11 +196,9 @@ class GuestBackup:
         is_deduplicated = self.storages.options(self.options["storage"]).type == "restic"
         archive_id = uuid.UUID(int=self.file.vmid) if is_deduplicated else uuid.uuid4()
         disks = {device_name(key): addresses[key] for key in sorted(addresses)}
-        return [
-            self.space.worker(
-                "pack_vma", files=await self._files(), disks=disks, uuid=archive_id.hex, bytes_per_s=self._rate
-            )
-        ]
+        files, held = await self._files(), [int(one["held"]) for one in disks.values() if "held" in one]
+        stage = self.space.worker("pack_vma", files=files, disks=disks, uuid=archive_id.hex, bytes_per_s=self._rate)
+        return [replace(stage, descriptors=held)]
 
     @property
     def _rate(self) -> int:
@@ -183,7 +216,7 @@ class GuestBackup:
 
     async def _export(self) -> dict[str, Address]:
         """Export the running VM's disks as of now, and copy its firmware state."""
-        socket, addresses, scratch = SOCKETS / f"{self.file.vmid}.nbd", dict[str, Address](), {}
+        server, addresses, scratch = SOCKETS / f"{self.file.vmid}.nbd", dict[str, Address](), {}
         for disk in self._disks:
             if disk.key in FIRMWARE_KEYS:
                 volume, copy = resolve_disk(disk, self.file.kind, self.storages), self.space.private / disk.key
@@ -192,12 +225,16 @@ class GuestBackup:
                 addresses[disk.key] = {"path": str(copy)}
             else:
                 scratch[disk.key] = self.space.path / f"{disk.key}.qcow2"
-                addresses[disk.key] = {"socket": str(socket), "export": disk.key}
+                addresses[disk.key] = {"socket": str(server), "export": disk.key}
         if scratch:
             driver = self.host.drivers[GuestKind.vm]
             assert isinstance(driver, BlockJobs)
             qemu_user.make_socket_directory(SOCKETS)
-            await uninterrupted(lambda: driver.begin_backup(resolve(self.file, self.storages), scratch, socket))
+            await uninterrupted(lambda: driver.begin_backup(self._guest, scratch, server))
+            for key in scratch:
+                client = self._stack.enter_context(socket.socket(socket.AF_UNIX))
+                if await driver.hold_backup_socket(self.file.vmid, key, client.fileno()):
+                    addresses[key] = {**addresses[key], "held": str(client.fileno())}
         return addresses
 
     async def _capture_container(self, is_running: bool) -> list[Stage]:
@@ -206,8 +243,11 @@ class GuestBackup:
             await self.hook("pre-stop")
             if self.options["mode"] == "stop":
                 await self._shut_down()
-            async with paused(self.host, self.space.handle, self.file, resolve(self.file, self.storages)):
+            async with paused(self.host, self.space.handle, self.file, self._guest):
                 sources = [await self._snapshot(volid) for volid, _ in sources]
+            if self._process and (how := await self._exit()):
+                raise TaskFailed(self._process.describe(how))
+            self._process = None
             await self._continue()
         trees: dict[PurePosixPath, Path] = {}
         for disk, source in zip(self._disks, sources, strict=True):

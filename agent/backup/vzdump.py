@@ -21,7 +21,7 @@ from kvorum.ids import Vmid, Volid
 
 from . import archives, cluster_config, prune, restore_test
 from .defaults import Defaults
-from .dump import GuestBackup
+from .dump import GuestBackup, PoweredOffError
 from .scratch import workspace
 
 HOOK_TIMEOUT_S = 86400.0
@@ -128,11 +128,22 @@ class BackupRun:
         volid = await archives.new_volid(storages, options, f"{kind}-{file.vmid}")
         env = {"VMTYPE": kind, "HOSTNAME": file.display_name, "TARGET": _path(storages, volid) or volid}
         hook = partial(self._hook, arguments=(options["mode"], str(file.vmid)), env=env)
-        try:
-            await hook("backup-start")
+
+        async def write() -> None:
             async with workspace(self.handle, options["tmpdir"]) as space:
                 notes = self._notes(file.display_name, str(file.vmid))
                 await GuestBackup(host, storages, space, file, options, hook).write(volid, notes)
+
+        try:
+            await hook("backup-start")
+            try:
+                await write()
+            except PoweredOffError as error:
+                # HA could not restart the guest until a second attempt has finished.
+                if await host.is_ha_managed(file):
+                    raise
+                self.handle.warn(f"{error.message}; starting again with the stopped guest")
+                await write()
             await hook("backup-end")
         except BaseException:
             await self._abort_hook(hook("backup-abort"))

@@ -21,7 +21,7 @@ from kvorum.errors import KvorumError
 from . import tar_stream, vma
 
 PROGRESS = "progress: "
-# The `path` of a raw file, or the `socket` and `export` of an NBD server.
+# The `path` of a raw file, or the `socket` and `export` of an NBD server, optionally with a `held` descriptor.
 Address = Mapping[str, str]
 
 
@@ -52,7 +52,7 @@ def _stdin() -> BufferedReader:
 def _open(address: Address, *, is_writable: bool = False) -> FileDisk | NbdDisk:
     if "path" in address:
         return FileDisk(address["path"], is_writable=is_writable)
-    return NbdDisk(address["socket"], address["export"])
+    return NbdDisk(address["socket"], address["export"], held=int(address["held"]) if "held" in address else None)
 
 
 def _encoded(files: Mapping[str, str]) -> dict[str, bytes]:

@@ -13,6 +13,8 @@ _SIMPLE_REPLY = 0x67446698
 _CHUNK_DATA, _CHUNK_HOLE, _CHUNK_STATUS = 1, 2, 5
 _FLAG_ONE_EXTENT, _STATE_ZERO = 8, 2
 _RANGE_MAX = 1 << 30
+# A reply of this size fits in the server's socket buffer.
+_BUFFERED_READ = 128 << 10
 
 
 class FileDisk:
@@ -42,10 +44,15 @@ class FileDisk:
 
 
 class NbdDisk:
-    """A client for QEMU's NBD server on a Unix socket. Methods raise OSError."""
+    """A client for QEMU's NBD server on a Unix socket. Methods raise OSError.
 
-    def __init__(self, path: str, export: str) -> None:
-        self._socket = socket.socket(socket.AF_UNIX)
+    `held` is an unconnected socket to use, which stays open if this process dies. Reads are then kept small, because a
+    reply that QEMU cannot finish sending would make it hang.
+    """
+
+    def __init__(self, path: str, export: str, *, held: int | None = None) -> None:
+        self._socket = socket.socket(socket.AF_UNIX, fileno=held)
+        self._read_max = _RANGE_MAX if held is None else _BUFFERED_READ
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 22)
         self._socket.connect(path)
         self.size = 0
@@ -64,8 +71,10 @@ class NbdDisk:
         return self._status[1] and offset + length - 1 in self._status[0]
 
     def read(self, offset: int, into: memoryview) -> None:
-        self._request(_READ, offset, len(into))
-        self._reply(offset, into)
+        for start in range(0, len(into), self._read_max):
+            part = into[start : start + self._read_max]
+            self._request(_READ, offset + start, len(part))
+            self._reply(offset + start, part)
 
     def write(self, offset: int, data: memoryview) -> None:
         self._request(_WRITE, offset, len(data))

@@ -30,6 +30,8 @@ class Stage:
     ok_codes: Collection[int] = (0,)
     # Receives each line of stderr, and returns True if the line is not part of an error message.
     on_line: Callable[[str], bool] = lambda line: False
+    # Open files that the command inherits.
+    descriptors: Collection[int] = ()
 
 
 async def run_pipeline(
@@ -96,6 +98,7 @@ async def _start(stage: Stage, source: FileIO, sink: FileIO) -> asyncio.subproce
         stderr=subprocess.PIPE,
         env={**os.environ, "LC_ALL": "C", **stage.env},
         start_new_session=True,
+        pass_fds=stage.descriptors,
     )
 
 

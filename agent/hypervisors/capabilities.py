@@ -51,6 +51,12 @@ class BlockJobs(Protocol):
         `scratch` names a new file for each disk, which receives the old content of blocks that the guest overwrites.
         """
 
+    async def hold_backup_socket(self, vmid: Vmid, key: str, descriptor: int) -> bool:
+        """Keep a copy of a socket if the guest would not survive a client that disconnects from a disk's export.
+
+        If this returns True, that socket must be the export's only client.
+        """
+
 
 @runtime_checkable
 class LiveSnapshots(Protocol):
@@ -64,10 +70,7 @@ class LiveSnapshots(Protocol):
         """Return the size to allocate for `save_memory`."""
 
     async def save_memory(self, guest: Guest, path: Path, *, progress: Progress) -> None:
-        """Write the memory and device state of a paused guest to a raw volume. The guest stays paused.
-
-        Snapshot the disks first: the hypervisor cannot write to them again until the guest is resumed.
-        """
+        """Write the memory and device state of a paused guest to a raw volume. The guest stays paused."""
 
     async def restore_memory(
         self, guest: Guest, permit: Permit, path: Path, *, before_resume: Callable[[], Awaitable[None]] | None = None

@@ -18,6 +18,7 @@ from agent.context import AgentContext
 from agent.guests.context import OperationContext, resolve
 from agent.guests.delete import DeletionHook
 from agent.guests.inventory import GuestFile, GuestKind, Inventory, parse_guest_path
+from agent.guests.liveness import watched
 from agent.guests.power import END_LATE_START, FINISH_REBOOT, finish_reboot, resume_ha_containers
 from agent.guests.reservation import REMOVE_CONFIG, remove_reserved
 from agent.guests.volume_access import free_if_unreferenced
@@ -25,7 +26,7 @@ from agent.guests.volume_allocation import FREE_VOLUME
 from agent.hypervisors.capabilities import NicHook
 from agent.hypervisors.driver import Guest
 from agent.hypervisors.kvm.domain_xml import KvmHost as DomainHost
-from agent.hypervisors.kvm.driver import KvmDriver
+from agent.hypervisors.kvm.driver import KvmDriver, LifecycleChange
 from agent.hypervisors.lxc.driver import LxcDriver
 from agent.hypervisors.nic_hooks import NicHooks
 from agent.metrics.publisher import INTERVAL_S, Meter, Publisher
@@ -103,6 +104,7 @@ class GuestRuntime:
             lease=lambda: lease_state.read(context.paths.keeper / lease_state.STATE_FILE.name),
             is_migrating=self._records.is_moving,
         )
+        self.host.queue.watch = partial(watched, self.host)
         mover = LibvirtMover(self.vms.link, context.peers.agent, self._uid_of, context.paths.pki, self.vms.events)
         self.source_context = SourceContext(
             host=self.host,
@@ -243,8 +245,10 @@ class GuestRuntime:
             await asyncio.to_thread(self.recorder.write, now_s=int(time.time()), is_last=True)
 
     async def _notice(self, stirred: asyncio.Event) -> None:
-        """Trigger a status update whenever a VM starts or stops."""
-        async for _ in self.vms.events():
+        """Trigger a status update whenever a VM starts or stops, and record how it exited."""
+        async for vmid, change in self.vms.events():
+            if change in (LifecycleChange.stopped, LifecycleChange.crashed):
+                self.host.vm_exits[vmid] = time.monotonic(), change is LifecycleChange.crashed
             stirred.set()
 
     async def _watch_tasks(self, stirred: asyncio.Event) -> None:

@@ -6,7 +6,7 @@ Other packages supply the task bodies. This package does not depend on guests, s
 from kvorum.upid import Upid
 
 from .filters import TaskFilter, TaskOutcome
-from .handle import TaskHandle, current_task, warn
+from .handle import TaskHandle, current_task, fail, warn
 from .idempotency import IdempotencyKey
 from .inline import undoing
 from .record import RetentionLimits, TaskRecord, TaskState, UndoStep, Waiting
@@ -28,6 +28,7 @@ __all__ = [
     "Upid",
     "Waiting",
     "current_task",
+    "fail",
     "undoing",
     "warn",
 ]

@@ -60,6 +60,14 @@ def warn(text: str) -> None:
         logging.getLogger(__name__).warning("%s", text)
 
 
+def fail(text: str) -> None:
+    """Make the current task end as failed, without interrupting it or undoing its work."""
+    if isinstance(handle := current_task(), LiveHandle):
+        handle.fail(text)
+    else:
+        warn(text)
+
+
 def run_as(handle: TaskHandle) -> None:
     """Set the current task's handle. No reset is needed because each task body has its own context."""
     _current.set(handle)
@@ -80,6 +88,10 @@ class LiveHandle:
 
     def warn(self, line: str) -> None:
         self._task.warn(line)
+
+    def fail(self, text: str) -> None:
+        self._task.failures.append(text)
+        self._task.say(f"ERROR: {text}")
 
     def progress(self, fraction: float, phase: str = "") -> None:
         self._task.advance(fraction, phase)

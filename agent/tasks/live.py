@@ -21,6 +21,8 @@ class LiveTask:
         self.record = record
         self.lines: list[str] = []
         self.is_committed = False
+        # Reasons to end as failed even if the body returns.
+        self.failures: list[str] = []
         self.work: asyncio.Task[None] | None = None
         self._files = files
         self._changed = changed

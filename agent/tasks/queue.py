@@ -11,7 +11,7 @@ import asyncio
 import itertools
 import time
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 
 from agent.tasks import Waiting, current_task
 from kvorum.errors import Locked
@@ -31,6 +31,8 @@ class Queues:
     def __init__(self, clock: Callable[[], float] = time.monotonic, wall: Callable[[], float] = time.time) -> None:
         self._clock = clock
         self._wall = wall
+        # Entered whenever a guest's slot is acquired, and left before it is released.
+        self.watch: Callable[[Vmid], AbstractAsyncContextManager[object]] = nullcontext
         self._numbers = itertools.count(1)
         self._lines: dict[str, QueueState] = {}
         # One event per waiting operation, set when its queue changes.
@@ -46,7 +48,7 @@ class Queues:
     ) -> AsyncIterator[None]:
         """Acquire the guest's queue slot. Raises Locked, naming the blocking operation, after `timeout_s`."""
         hint = f"wait, or look for the task with 'kvorum task list --running --guest {vmid}' and cancel it"
-        async with self._queued(_guest(vmid), what, use, timeout_s=timeout_s, remedy=hint):
+        async with self._queued(_guest(vmid), what, use, timeout_s=timeout_s, remedy=hint), self.watch(vmid):
             yield
 
     @asynccontextmanager

@@ -258,6 +258,8 @@ class TaskRunner:
             if state is not TaskState.ok:
                 await self._roll_back(task)
         finally:
+            if task.failures and state in (TaskState.ok, TaskState.failed):
+                state, error = TaskState.failed, "; ".join(filter(None, (*task.failures, error)))
             self._end(task, state, error)
 
     def _end(self, task: LiveTask, state: TaskState, error: str) -> None:

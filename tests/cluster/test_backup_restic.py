@@ -7,8 +7,8 @@ import pytest
 
 from kvorum.errors import KvorumError
 
+from cluster.backup_site import Site
 from cluster.guest_lab import client_of, cluster_lab, until
-from cluster.test_backup import Site
 from support import ceph
 
 pytestmark = [pytest.mark.cluster, pytest.mark.soak, pytest.mark.timeout(900)]

@@ -15,6 +15,7 @@ from agent.storage.sources import BlockSource
 from kvorum.errors import CommandFailed, NotFound
 from kvorum.ids import Vmid
 
+from . import nbd
 from .disk_source import disk_type, source_element
 from .elements import Element, element
 from .live import POLL_S, LiveDomains, find_disk, source_of, target_of, text_of
@@ -23,6 +24,7 @@ from .live import POLL_S, LiveDomains, find_disk, source_of, target_of, text_of
 class KvmBlockJobs(LiveDomains):
     async def grow_disk(self, guest: Guest, key: str, size_bytes: int) -> None:
         name = target_of(guest, key)
+        await self._change(guest.vmid, nbd.activate_disks)
         await self._change(guest.vmid, lambda d: d.blockResize(name, size_bytes, libvirt.VIR_DOMAIN_BLOCK_RESIZE_BYTES))
 
     async def mirror_disks(
@@ -43,6 +45,7 @@ class KvmBlockJobs(LiveDomains):
                 if must_pause:
                     domain.resume()
 
+        await self._change(guest.vmid, nbd.activate_disks)
         await self._define_secrets(targets.values())
         try:
             for key, name in names.items():
@@ -77,6 +80,8 @@ class KvmBlockJobs(LiveDomains):
     async def abort_block_jobs(self, vmid: Vmid) -> None:
         def end_backup(domain: Any) -> None:
             if domain.jobStats().get("operation") == libvirt.VIR_DOMAIN_JOB_OPERATION_BACKUP:
+                if nbd.aborts_on_disconnect(domain):
+                    nbd.stop_server(domain)
                 domain.abortJob()
 
         with contextlib.suppress(NotFound):
@@ -95,7 +100,13 @@ class KvmBlockJobs(LiveDomains):
             disks.append(element("disk", attributes, element("scratch", {"file": str(path)})))
         server = element("server", {"transport": "unix", "socket": str(socket)})
         xml = text_of(element("domainbackup", {"mode": "pull"}, server, disks))
+        await self._change(guest.vmid, nbd.activate_disks)
         await self._change(guest.vmid, lambda domain: domain.backupBegin(xml, None, 0))
+
+    async def hold_backup_socket(self, vmid: Vmid, key: str, descriptor: int) -> bool:
+        if is_needed := await self._change(vmid, nbd.aborts_on_disconnect):
+            await self._change(vmid, lambda domain: nbd.hold_socket(domain, f"backup-{key}", descriptor))
+        return is_needed
 
 
 def _disk(volume: Volume) -> Element:

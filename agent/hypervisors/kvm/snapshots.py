@@ -15,7 +15,7 @@ from agent.hypervisors.capabilities import Progress
 from agent.hypervisors.driver import Guest
 from kvorum.errors import KvorumError, NotFound, Refused
 
-from . import settings
+from . import nbd, settings
 from .elements import Element, element
 from .live import POLL_S, LiveDomains, find_disk, source_of, target_of, text_of
 
@@ -39,7 +39,9 @@ class KvmSnapshots(LiveDomains):
 
     async def save_memory(self, guest: Guest, path: Path, *, progress: Progress) -> None:
         vmid = guest.vmid
-        await self._require_active_disks(guest)
+        if (await self._monitor(vmid, "query-status"))["status"] == "postmigrate":
+            raise Refused(f"guest {vmid} has been paused since its memory was saved", remedy="resume it first")
+        await self._change(vmid, nbd.activate_disks)
         live = await self._live_xml(vmid)
         if live.find("devices/disk/transient") is not None:
             raise Refused(f"cannot save the memory of guest {vmid}: its disks with snapshot=1 would not match it later")
@@ -64,7 +66,7 @@ class KvmSnapshots(LiveDomains):
 
     async def _image(self, guest: Guest, key: str) -> Any:
         """Return QEMU's description of the qcow2 node that the guest writes to."""
-        await self._require_active_disks(guest)
+        await self._change(guest.vmid, nbd.activate_disks)
         disk = find_disk(await self._live_xml(guest.vmid), target_of(guest, key))
         if disk is not None:
             if disk.find("transient") is not None or disk.find("readonly") is not None:
@@ -73,11 +75,6 @@ class KvmSnapshots(LiveDomains):
                 if node["node-name"] == f"libvirt-{disk.find('source').get('index')}-format":
                     return node
         raise NotFound(f"{key} is not attached to guest {guest.vmid}", remedy="restart the VM to apply its config")
-
-    async def _require_active_disks(self, guest: Guest) -> None:
-        # QEMU releases its images after saving memory, and aborts if it then has to write to one.
-        if (await self._monitor(guest.vmid, "query-status"))["status"] == "postmigrate":
-            raise Refused(f"guest {guest.vmid} has been paused since its memory was saved", remedy="resume it first")
 
 
 def with_current_sources(saved_xml: str, current_xml: str) -> str:

@@ -102,6 +102,9 @@ class ResticStorage(Annotations):
 
         arguments = ["--stdin", "--stdin-filename", name.removeprefix("backup/"), "--tag", _tags(notes, is_protected)]
         stage = await self._stage("backup", "--json", "--quiet", *arguments)
+        if any(isinstance(one, Stage) and one.descriptors for one in source):
+            # Such a source can run only once, so wait for the repository first.
+            await self._when_unlocked(lambda: self._run("cat", "config"))
         await self._when_unlocked(lambda: run_pipeline([*source, stage], on_output=collect))
         return int(match[1]) if (match := re.search(rb'"data_added":(\d+)', output)) else 0
 
