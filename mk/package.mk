@@ -8,7 +8,7 @@ deb: ## build the Debian package into dist/: make deb SUITE=trixie
 install: ## build the Debian package and install it on this host
 	@tools/system-setup deb
 	@deb=$$(packaging/build-deb) && apt-get update -qq && \
-	    apt-get install -y -q --no-install-recommends --reinstall "$$deb"
+	    apt-get install -y -q --no-remove --no-install-recommends --reinstall "$$deb"
 
 box: ## build a Vagrant box with the package installed: make box PROVIDER=virtualbox
 	@tools/system-setup deb images
