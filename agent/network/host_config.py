@@ -1,5 +1,6 @@
 """Pure edits of a host's interface configuration, checked for consistency."""
 
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -19,7 +20,11 @@ _DEFAULTS: Mapping[str, Settings] = {
 }
 # Without this option, ifupdown2 removes guests from the bridge at each reload.
 _KEEP_PORTS = "bridge-ports-condone-regex"
-_LINK_OPTIONS = ("bond-", "slaves", "vlan-", "link-", "ethtool-", "offload-", "mtu", "hwaddress", "pre-up", "post-down")
+_LINK_OPTIONS = ("bond-", "slaves", "vlan-", "link-", "ethtool-", "offload-", "mtu", "hwaddress")
+_COMMANDS = ("pre-up", "up", "post-up", "pre-down", "down", "post-down")
+_LINK_COMMAND = re.compile(r"(\S*/)?(ethtool|mii-tool|tc|ip l(ink)?) ")
+# What precedes an interface name in a rule of iptables, nftables or `ip rule`.
+_RULE_MATCH = r"""\s(?:-[io]|--(?:in|out)-interface|[io]if(?:name)?)\s+\\?["']?"""
 
 
 @dataclass
@@ -33,6 +38,11 @@ class HostConfig:
     def settings(self) -> dict[str, Settings]:
         files = (*self.included, self.main)
         return {name: interface_settings.read(file, name) for file in files for name in file.stanzas if name != "lo"}
+
+    def auto(self) -> set[str]:
+        """Return the interfaces that `ifreload -a` starts, which excludes allow-hotplug ones."""
+        blocks = (block for file in (*self.included, self.main) for block in file.blocks)
+        return {name for block in blocks if block.words[0] in ("auto", "allow-auto") for name in block.words[1:]}
 
     def why_locked(self, name: str) -> str:
         """Return why an interface cannot be edited and what to do, or an empty string."""
@@ -76,7 +86,7 @@ class HostConfig:
         with self._editing(name):
             if name not in self.main.stanzas:
                 raise NotFound(f"interface {name} is not configured in {self.main.path}")
-            if users := [other for other, found in self.settings().items() if name in _lower(found)]:
+            if users := [other for other, found in self.settings().items() if name in lower_interfaces(found)]:
                 raise Refused(f"{name} is used by {', '.join(users)}", remedy="change or remove those first")
             self.main.remove(name)
 
@@ -93,7 +103,7 @@ class HostConfig:
             moved = ""
             for stanza in self.main.stanzas[nic]:
                 lines = stanza.take_options()
-                kept = [line for line in lines if line.strip().replace("_", "-").startswith(_LINK_OPTIONS)]
+                kept = [line for line in lines if _stays_on_nic(line, nic)]
                 moved += " ".join(["\niface", bridge, *stanza.words[2:]]) + "\n"
                 moved += "".join(_renamed(line, nic, bridge) for line in lines if line not in kept)
                 is_needed = kept or stanza is self.main.stanzas[nic][0]
@@ -118,6 +128,7 @@ class HostConfig:
             raise Refused(reason)
         before = set(self._conflicts(self.settings()))
         yield
+        interface_settings.translate_slaac(self.main)
         known = self.settings()
         for key, message in self._conflicts(known):
             if (key, message) not in before:
@@ -131,7 +142,7 @@ class HostConfig:
         masters: dict[str, str] = {}
         for name, found in known.items():
             yield from ((key, f"{name}: {cause}") for key, cause in _own_conflicts(found))
-            for port, key in _lower(found).items():
+            for port, key in lower_interfaces(found).items():
                 # ifupdown2 creates a VLAN port such as eth0.10 without a stanza.
                 if port == name or not any(one in known or one in self.present for one in (port, port.split(".")[0])):
                     yield key, f"{name}: there is no other interface named {port}"
@@ -150,16 +161,28 @@ class HostConfig:
                     yield key.replace("address", "cidr"), f"the {key} of {name} conflicts with that of {owner}"
 
 
+def _stays_on_nic(line: str, nic: str) -> bool:
+    """True for options and commands that concern the link rather than its addresses."""
+    key, _, command = " ".join(line.split()).partition(" ")
+    if (key := key.replace("_", "-")) not in _COMMANDS:
+        return key.startswith(_LINK_OPTIONS)
+    if _LINK_COMMAND.match(command):
+        return True
+    # The bridge does not exist yet when its pre-up commands run, but a firewall rule can already name it.
+    return key == "pre-up" and not re.search(rf"{_RULE_MATCH}({re.escape(nic)}|\$IFACE)", command)
+
+
 def _renamed(line: str, nic: str, bridge: str) -> str:
-    """Point routes at the bridge. Other commands, such as ethtool, still concern the NIC."""
-    return line.replace(f" dev {nic} ", f" dev {bridge} ").replace(f" dev {nic}\n", f" dev {bridge}\n")
+    """Point routes, firewall rules and IP sysctls at the bridge."""
+    name = re.escape(nic)
+    line = re.sub(rf"(\sdev\s+|{_RULE_MATCH}){name}(?![\w.:-])", rf"\g<1>{bridge}", line)
+    return re.sub(rf"(ipv[46][./](?:conf|neigh)[./]){name}(?=[./][a-z])", rf"\g<1>{bridge}", line)
 
 
-def _lower(settings: Settings) -> dict[str, str]:
+def lower_interfaces(settings: Settings, *, ports_only: bool = False) -> dict[str, str]:
     """Map the interfaces that one is built on to the setting that names them."""
-    return {
-        name: key for key in ("bridge_ports", "slaves", "vlan-raw-device") for name in settings.get(key, "").split()
-    }
+    keys = ("bridge_ports", "slaves") if ports_only else ("bridge_ports", "slaves", "vlan-raw-device")
+    return {name: key for key in keys for name in settings.get(key, "").split()}
 
 
 def _own_conflicts(found: Settings) -> Iterator[tuple[str, str]]:

@@ -63,6 +63,11 @@ class HostFiles:
         return self.current.with_suffix(".rollback")
 
     @property
+    def kernel_state(self) -> Path:
+        """The addresses and routes from before the change that `rollback` undoes."""
+        return self.state / "kernel-state.json"
+
+    @property
     def lock(self) -> Path:
         return self.state / "reload.lock"
 
@@ -95,10 +100,14 @@ class HostFiles:
 
     def stage(self, content: bytes) -> None:
         if not self.staged.exists():
-            write_atomically(self.state / "staged-from", read(self.current), mode=0o600)
+            self.rebase_staged()
         self.write(self.staged, content)
         if content.rstrip() == read(self.current).rstrip():
             self.discard()
+
+    def rebase_staged(self) -> None:
+        """Record the current file as the one that the staged changes are based on."""
+        write_atomically(self.state / "staged-from", read(self.current), mode=0o600)
 
     def write(self, path: Path, content: bytes) -> None:
         """Write a version of the interfaces file with the original's mode, since it can hold passwords."""

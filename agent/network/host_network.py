@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-import shutil
 import sys
 from collections.abc import Callable
 
@@ -12,7 +11,7 @@ from agent.host.commands import last_line, run
 from agent.tasks import TaskHandle
 from kvorum.errors import CommandFailed, KvorumError, NotFound, Refused
 
-from . import links, ports
+from . import links, preflight
 from .host_config import HostConfig
 from .host_files import HostFiles
 from .reload import Plan
@@ -26,15 +25,15 @@ class HostNetwork:
         self.files = files
         self._lock = asyncio.Lock()
 
-    async def edit(self, change: Callable[[HostConfig], None]) -> None:
-        def stage() -> None:
-            config = self.files.load()
-            change(config)
-            self.files.stage(config.main.to_bytes())
-
+    async def edit(self, change: Callable[[HostConfig], None], *, is_checked: bool = False) -> None:
+        """Stage a change. With `is_checked`, stage nothing unless it could also be applied."""
         async with self._lock:
             await self._require_idle()
-            await asyncio.to_thread(stage)
+            config = await asyncio.to_thread(self.files.load)
+            await asyncio.to_thread(change, config)
+            if is_checked:
+                await preflight.check(self.files, await asyncio.to_thread(self.files.load, staged=False), config)
+            await asyncio.to_thread(self.files.stage, config.main.to_bytes())
 
     async def bridge_nic(self, nic: str, bridge: str) -> None:
         """Stage a bridge on `nic`, by default the interface of the default route."""
@@ -44,15 +43,18 @@ class HostNetwork:
             nic = nic or next((route["dev"] for route in routes if "dev" in route), "")
         if not nic:
             raise NotFound("this node has no default route", remedy="name the interface to bridge")
-        await self.edit(lambda config: config.bridge_nic(nic, bridge, links.attribute(nic, "address")))
+        await self.edit(lambda config: config.bridge_nic(nic, bridge, links.attribute(nic, "address")), is_checked=True)
 
     async def apply(self, handle: TaskHandle, plan: Plan) -> None:
         """Start the reload and wait until it is applied, awaits confirmation or has been rolled back."""
         async with self._lock:
             await self._require_idle()
-            await asyncio.to_thread(self._check)
+            old, new = await asyncio.to_thread(lambda: (self.files.load(staged=False), self.files.load()))
+            await preflight.check(self.files, old, new)
             for line in (await asyncio.to_thread(self.files.diff)).splitlines():
                 handle.log(line)
+            for message in await preflight.warnings(old, new):
+                handle.warn(message)
             await self._start(plan)
         while (status := self.files.status()).phase == "applying":  # noqa: ASYNC110 - set by another process
             await asyncio.sleep(_POLL_S)
@@ -61,16 +63,6 @@ class HostNetwork:
             raise CommandFailed("; ".join(status.messages), remedy="correct or revert the staged changes")
         for message in status.messages:
             handle.warn(message)
-
-    def _check(self) -> None:
-        self.files.require_host()
-        if not shutil.which("ifreload"):
-            raise Refused("ifupdown2 is not installed", remedy="run 'apt install ifupdown2'")
-        self.files.require_unchanged()
-        removed = self.files.load(staged=False).settings().keys() - self.files.load().settings().keys()
-        for port, options in ports.guest_ports().items():
-            if options["bridge"] in removed:
-                raise Refused(f"{options['bridge']} is in use by {port}", remedy="stop or move its guests and vnets")
 
     async def confirm(self) -> None:
         if self.files.status().phase == "unconfirmed":

@@ -35,6 +35,8 @@ _OPTIONS = {
     "vlan-raw-device": "vlan-raw-device",
     "mtu": "mtu",
 }
+# Debian's ifupdown2 rejects `inet6 auto`. It also enables forwarding on bridges, which then need accept_ra=2.
+_SLAAC = "sysctl -qew net/ipv6/conf/$IFACE/accept_ra=2 net/ipv6/conf/$IFACE/autoconf=1"
 _PER_FAMILY = ("method", "cidr", "address", "netmask", "gateway", "comments")
 _KEYS = ("autostart", *_OPTIONS, *_PER_FAMILY, *(f"{key}6" for key in _PER_FAMILY))
 
@@ -80,6 +82,8 @@ def _read_family(file: InterfacesFile, name: str, suffix: str) -> Settings:
     found = {"method": "manual"}
     for stanza in [one for one in file.stanzas[name] if (one.family or "inet") == f"inet{suffix}"][:1]:
         found = {"method": "".join(stanza.words[3:4]) or "manual", "comments": stanza.comments}
+    if suffix and found["method"] == "manual" and any(value == _SLAAC for _, _, value in file.find(name, "post-up")):
+        found["method"] = "auto"
     for _, _, gateway in _of_family(file, name, "gateway", suffix)[:1]:
         found["gateway"] = gateway
     for stanza, _, text in _of_family(file, name, "address", suffix)[:1]:
@@ -129,6 +133,12 @@ def _write_family(file: InterfacesFile, name: str, suffix: str, values: Settings
     if not values:
         return
     stanza = file.stanza(name, f"inet{suffix}")
+    if values.get("method") == "auto" and not stanza.family:
+        # This stanza holds both families, so its header must stay.
+        if _of_family(file, name, "address", suffix):
+            raise InvalidInput("remove cidr6 before setting the method to auto", field="method6")
+        stanza.append("post-up", _SLAAC)
+        values = {key: value for key, value in values.items() if key != "method"}
     for key, option in (("cidr", "address"), ("gateway", "gateway")):
         if key not in values:
             continue
@@ -146,10 +156,29 @@ def _write_family(file: InterfacesFile, name: str, suffix: str, values: Settings
         method = values.get("method") or ("static" if has_address else "manual")
         if has_address != (method == "static"):
             raise InvalidInput(f"set cidr{suffix} if, and only if, the method is static", field=f"method{suffix}")
+        for owner, position, command in reversed(file.find(name, "post-up")) if suffix else ():
+            if command == _SLAAC:
+                del owner.body[position]
         if stanza.family or method not in ("static", "manual"):
             stanza.header = f"iface {name} inet{suffix} {method}\n"
     if "comments" in values:
         stanza.comments = values["comments"]
+
+
+def translate_slaac(file: InterfacesFile) -> None:
+    """Replace each `inet6 auto` stanza by a command that has the same effect."""
+    for name, stanzas in file.stanzas.items():
+        first = stanzas[0]
+        for stanza in [one for one in stanzas if one.family == "inet6"]:
+            if stanza.words[3:4] == ["auto"]:
+                stanza.header = f"iface {name} inet6 manual\n"
+                if all(value != _SLAAC for _, _, value in file.find(name, "post-up")):
+                    first.append("post-up", _SLAAC)
+            # ifupdown2 merges an interface's stanzas, and would wait for DHCPv6 because of this one.
+            if first.words[2:4] == ["inet", "dhcp"] and stanza.words[3:4] == ["manual"]:
+                first.append_lines(stanza.take_options())
+                stanza.header = ""
+                stanzas.remove(stanza)
 
 
 def _checked(key: str, value: str) -> str:

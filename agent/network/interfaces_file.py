@@ -51,6 +51,10 @@ class Block:
         end = self._end()
         self.body.insert(end, f"{self._indent(end - 1)}{key} {value}\n")
 
+    def append_lines(self, lines: list[str]) -> None:
+        end = self._end()
+        self.body[end:end] = lines
+
     def replace(self, position: int, value: str) -> None:
         self.body[position] = f"{self._indent(position)}{_words(self.body[position])[0]} {value}\n"
 

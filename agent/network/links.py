@@ -1,5 +1,6 @@
 """Reads and changes the kernel's network interfaces, through sysfs and iproute2."""
 
+import contextlib
 import json
 from collections.abc import Sequence
 from pathlib import Path
@@ -12,6 +13,7 @@ SYSFS = Path("/sys/class/net")
 # libvirt chose the vnetN names of VMs that older releases started. pr_VNET connects a vnet of a VLAN zone.
 GUEST_PORT = r"^((tap|veth)[0-9]+i[0-9]+|vnet[0-9]+|pr_.+)$"
 NAME_MAX = 15
+_IPV6_CONF = Path("/proc/sys/net/ipv6/conf")
 _TIMEOUT_S = 120.0
 
 
@@ -25,6 +27,21 @@ def attribute(name: str, path: str) -> str:
         return (SYSFS / name / path).read_text().strip()
     except OSError:
         return ""
+
+
+def ipv6_option(name: str, key: str) -> str:
+    """Return an IPv6 sysctl of an interface, or an empty string without IPv6."""
+    try:
+        return (_IPV6_CONF / name / key).read_text().strip()
+    except OSError:
+        return ""
+
+
+def set_ipv6_option(name: str, key: str, value: str) -> None:
+    """Set an IPv6 sysctl, if the interface has it."""
+    if value and ipv6_option(name, key) != value:
+        with contextlib.suppress(OSError):
+            (_IPV6_CONF / name / key).write_text(value)
 
 
 def master(name: str) -> str:

@@ -17,16 +17,21 @@ import msgspec
 from agent.host.commands import run
 from agent.host.paths import Paths
 from kvorum.errors import CommandFailed, KvorumError, Refused
-from kvorum.node import AGENT_PORT, LOG
+from kvorum.node import AGENT_PORT, LOG, write_atomically
 
-from . import links, ports
+from . import dhcp, kernel_state, links, ports
+from .host_config import lower_interfaces
 from .host_files import HostFiles, read
+from .interface_settings import translate_slaac
+from .interfaces_file import InterfacesFile
 
 _RELOAD_TIMEOUT_S = 1800.0
 _PROBE_S = 0.5
 _POLL_S = 0.1
 # A change counts as working after the cluster has been reachable for this long.
 _SETTLE_S = 1.0
+# A rollback that takes longer than this gets the previous addresses back directly.
+_RESTORE_AFTER_S = 20.0
 
 
 class Plan(msgspec.Struct):
@@ -76,10 +81,10 @@ class Reload:
     def __init__(self, files: HostFiles, plan: Plan) -> None:
         self._files, self._plan = files, plan
         self._guests = ports.guest_ports()
-        old, new = files.load(staged=False), files.load()
+        self._old, self._new = old, new = files.load(staged=False), files.load()
         self._created = [name for name in new.settings() if name not in new.present]
         # `ifreload -a` does not restore interfaces that were started by hotplug or by hand.
-        auto = {name for block in old.main.blocks if block.words[0] == "auto" for name in block.words}
+        auto = old.auto()
         self._not_auto = [
             name
             for name, settings in old.settings().items()
@@ -92,8 +97,14 @@ class Reload:
         needed = min(majority, max([await reachable(self._plan) for _ in range(2)]))
         # Without a staged file, this applies manual edits, and the last applied file is the one to go back to.
         previous = b"" if files.staged.exists() else read(files.state / "applied")
+        names = {one for name, found in self._old.settings().items() for one in (name, *lower_interfaces(found))}
+        before = await kernel_state.record(names | self._new.settings().keys())
+        write_atomically(files.kernel_state, msgspec.json.encode(before))
         files.write(files.staged, read(files.staged if files.staged.exists() else files.current))
-        files.write(files.rollback, previous or read(files.current))
+        # The previous file may have been written for ifupdown, and ifupdown2 must be able to load it.
+        original = InterfacesFile(previous or read(files.current))
+        translate_slaac(original)
+        files.write(files.rollback, original.to_bytes())
         files.write(files.current, read(files.staged))
         reloading = asyncio.create_task(self._reload())
         try:
@@ -104,6 +115,7 @@ class Reload:
             if await self.roll_back(str(error)):
                 return
         files.rollback.unlink(missing_ok=True)
+        files.kernel_state.unlink(missing_ok=True)
         files.discard()
         files.write(files.state / "applied", read(files.current))
         # Writing in the directory makes the removal of the rollback file durable.
@@ -111,6 +123,7 @@ class Reload:
         files.report("applied", *reloading.result())
 
     async def _reload(self) -> list[str]:
+        await dhcp.hand_over(self._old, self._new)
         warnings = await _ifupdown("ifreload", "-a")
         if problems := await ports.reattach(self._guests):
             raise Refused(f"running guests would be disconnected: {'; '.join(problems[:5])}")
@@ -144,18 +157,34 @@ class Reload:
             self._files.rollback.replace(self._files.current)
         except FileNotFoundError:
             return False
-        messages = [f"the network change was rolled back: {reason}"]
+        self._files.rebase_staged()
+        saved = msgspec.json.decode(read(self._files.kernel_state) or b"{}", type=kernel_state.KernelState)
+        messages, others = [f"the network change was rolled back: {reason}"], self._new.settings()
+        loading = asyncio.create_task(self._load_previous())
+        # A DHCP client or a command in the file can block for minutes.
+        if not (await asyncio.wait([loading], timeout=_RESTORE_AFTER_S))[0]:
+            messages += (await kernel_state.restore(saved, others))[:10]
+        messages += await loading
+        messages += (await kernel_state.restore(saved, others))[:10]
+        self._files.kernel_state.unlink(missing_ok=True)
+        self._files.report("failed", *messages, *await ports.reattach(self._guests))
+        return True
+
+    async def _load_previous(self) -> list[str]:
+        """Load the restored file with ifupdown2, and return the errors."""
         # An interrupted ifreload has not recorded what it created.
         for name in filter(links.exists, self._created):
+            dhcp.stop_dhclient(name)
             with contextlib.suppress(KvorumError):
                 await links.batch("ip", [f"link del dev {name}"])
-        for command in (["ifreload", "-a"], *(["ifup", name] for name in self._not_auto)):
+        messages = []
+        stopped = [name for name in self._not_auto if not dhcp.has_dhcpcd(name)]
+        for command in (["ifreload", "-a"], *(["ifup", name] for name in stopped)):
             try:
                 await _ifupdown(*command)
             except KvorumError as error:
                 messages.append(f"while restoring: {error}")
-        self._files.report("failed", *messages, *await ports.reattach(self._guests))
-        return True
+        return messages
 
 
 def main() -> None:
@@ -163,6 +192,8 @@ def main() -> None:
     files.state.mkdir(parents=True, exist_ok=True)
     # ifupdown2 keeps its lock here, and the directory is missing until networking.service has run.
     Path("/run/network").mkdir(exist_ok=True)
+    # ifupdown2 writes a file here, and Debian 13's iproute2 no longer has the directory.
+    Path("/etc/iproute2/rt_tables.d").mkdir(parents=True, exist_ok=True)
     with files.lock.open("w") as lock, (LOG / "network-reload.log").open("w") as log:
         fcntl.flock(lock, fcntl.LOCK_EX)
         # The rollback has a deadline, also on a busy host.

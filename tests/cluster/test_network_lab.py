@@ -125,6 +125,21 @@ def test_one_command_bridges_a_nic_and_rolls_back_without_the_agent(cluster):
     assert "dev vmbr2" in n2.run(["ip", "route", "show", "default"]).stdout
 
 
+def test_a_failed_rollback_restores_addresses_and_routes(cluster):
+    _, _, n1, _ = cluster
+    n1.run(["ip", "link", "add", "eth2", "up", "type", "veth"])
+    n1.run(["ip", "address", "add", "198.18.0.2/24", "dev", "eth2"])
+    n1.run(["ip", "route", "add", "198.19.0.0/24", "via", "198.18.0.1"])
+    # ifupdown2 cannot restore an address that the file lacks.
+    n1.run(["sed", "-i", "$a iface eth2 inet manual\\niface eth2 inet6 auto", "/etc/network/interfaces"])
+    n1.run(["kvorum", "network", "init", "eth2", "--bridge", "vmbr3", "--rollback", "600"])
+    assert addresses(n1, "eth2") == []
+    assert n1.run(["sysctl", "-n", "net.ipv6.conf.vmbr3.accept_ra"]).stdout == "2\n"
+    n1.run(["kvorum", "network", "revert"])
+    assert addresses(n1, "eth2") == ["198.18.0.2/24"] and not sysfs(n1, "vmbr3/mtu")
+    assert "via 198.18.0.1 dev eth2" in n1.run(["ip", "route", "show", "198.19.0.0/24"]).stdout
+
+
 def test_a_simple_zone_serves_dhcp_and_nat(cluster):
     api, client, n1, n2 = cluster
     sdn = api.cluster.sdn

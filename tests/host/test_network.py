@@ -164,6 +164,22 @@ def test_an_unconfirmed_change_is_rolled_back(host, guest):
     host.node.network.delete()
 
 
+def test_a_rollback_restores_the_address_even_if_ifupdown2_fails(host):
+    state = "ip -br -4 address show vmbr0; ls /sys/class/net/vmbr0/brif"
+    before = host.run(state)
+    host.node.network("vmbr0").put(type="bridge", cidr="198.51.100.1/24", delete="bridge_ports")
+    # The first reload works. The one that rolls back does not.
+    host.run("""printf '#!/bin/sh\\nmkdir /run/reloaded || exit 1\\nexec /sbin/ifreload "$@"\\n' >/usr/local/sbin/ifreload
+        chmod +x /usr/local/sbin/ifreload""")
+    try:
+        done = host.attempt("kvorum network apply 2>&1")
+        assert done.returncode and "restored" in done.stdout
+        assert before.split()[2] in host.run(state).split() and "eth1" in host.run(state).split()
+    finally:
+        host.run("rm -r /usr/local/sbin/ifreload /run/reloaded; kvorum network revert; ifreload -a")
+    assert host.run(state) == before
+
+
 def test_starting_the_network_restores_the_file_of_an_unconfirmed_change(host):
     before = host.run("cat /etc/network/interfaces")
     host.run("""cd /etc/network; cp interfaces interfaces.rollback; echo '# unconfirmed' >>interfaces

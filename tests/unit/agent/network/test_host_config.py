@@ -58,8 +58,39 @@ def test_bridging_moves_addresses_and_routes():
     config.bridge_nic("eno1", "vmbr0", "02:00:00:00:00:01")
     found = load(text := config.main.to_bytes()).settings()
     assert found["eno1"] == {"type": "eth", "autostart": "1", "method": "manual", "method6": "manual"}
+    assert b"inet6 auto" not in text and b"accept_ra=2" in text
     assert found["vmbr0"] == load().settings()["eno1"] | {"type": "bridge", "bridge_ports": "eno1"}
     assert b"dev vmbr0 \\\n" in text and b"# Storage\niface br1" in text
+
+
+@pytest.mark.parametrize(
+    ("command", "moved"),
+    [
+        ("post-up iptables -t nat -A POSTROUTING -o eno1 -j MASQUERADE", True),
+        ("post-down iptables -t nat -D POSTROUTING -o eno1 -j MASQUERADE", True),
+        ('pre-up nft add rule inet filter input iifname "eno1" accept', True),
+        ("up echo 1 > /proc/sys/net/ipv4/conf/eno1/proxy_arp", True),
+        ("post-up /sbin/ethtool -K eno1 tso off", False),
+        ("post-up ip link set dev eno1 txqueuelen 2000", False),
+        ("pre-up /usr/local/bin/firmware eno1", False),
+    ],
+)
+def test_bridging_moves_commands_that_concern_addresses(command, moved):
+    config = load(f"iface eno1 inet dhcp\n {command}\n up ip route add 10.0.0.0/8 dev eno1.5\n".encode())
+    config.bridge_nic("eno1", "vmbr0", "02:00:00:00:00:01")
+    nic, bridge = config.main.to_bytes().decode().split("iface vmbr0")
+    assert (command.replace("eno1", "vmbr0") in bridge, command in nic) == (moved, not moved)
+    assert "dev eno1.5" in bridge
+
+
+@pytest.mark.parametrize("stanza", ["iface eno1 inet dhcp", "iface eno1\n address 192.0.2.1/24"])
+def test_slaac_is_written_in_a_form_that_ifupdown2_accepts(stanza):
+    content = f"{stanza}\n".encode()
+    for changes in ({"method6": "auto"}, {"method6": "manual"}, {"method6": "auto"}, {"cidr6": "fd00::1/64"}):
+        (config := load(content)).update("eno1", changes)
+        method = load(content := config.main.to_bytes()).settings()["eno1"]["method6"]
+        assert method == changes.get("method6", "static")
+        assert b"inet6 auto" not in content and (b"accept_ra" in content) == (method == "auto")
 
 
 @pytest.mark.parametrize(
@@ -103,7 +134,7 @@ def test_random_edits_read_back_and_change_nothing_else():
             after, accepted = load(content := config.main.to_bytes()).settings(), accepted + 1
             own, old = after.pop(name, {}), before.pop(name, {})
             assert all(own.get(key, "") == (old | changes).get(key, "") for key in choices)
-            assert after == before and set(TEXT.splitlines()) <= set(content.splitlines())
+            assert after == before and set(TEXT.splitlines()) - set(content.splitlines()) == {b"iface eno1 inet6 auto"}
     assert accepted > 150
 
 
