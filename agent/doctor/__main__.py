@@ -12,10 +12,9 @@ def main() -> None:
     os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
     from agent.host.paths import Paths
 
-    from .checks import evaluate
-    from .facts import collect
+    from .report import diagnose
 
-    sys.stdout.buffer.write(msgspec.json.encode(evaluate(asyncio.run(collect(Paths())))))
+    sys.stdout.buffer.write(msgspec.json.encode(asyncio.run(diagnose(Paths()))))
 
 
 if __name__ == "__main__":

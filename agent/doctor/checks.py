@@ -84,7 +84,7 @@ def _disk(facts: Facts) -> Check:
 def _bridge(facts: Facts) -> Check:
     if bridges := [name for name in facts.bridges if not name.startswith(_FOREIGN_BRIDGES)]:
         return Check("bridge", "ok", ", ".join(bridges))
-    return Check("bridge", "warning", "no active bridge for guests", "create vmbr0 in /etc/network/interfaces")
+    return Check("bridge", "warning", "no active bridge for guests", "run 'kvorum network init'")
 
 
 def _time(facts: Facts) -> Check:

@@ -12,8 +12,7 @@ from typing import Any
 
 from agent.access.caller import current_caller
 from agent.context import AgentContext
-from agent.doctor.checks import evaluate
-from agent.doctor.facts import collect
+from agent.doctor.report import diagnose
 from agent.guests import bulk_power
 from agent.host import facts
 from agent.host.commands import run
@@ -108,7 +107,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             answer: pb.ListNodeChecksResponse = await self._forwarding.call(node, Stub, "ListNodeChecks", request)
             return answer
         async with self._diagnosing:
-            checks = evaluate(await collect(self._context.paths))
+            checks = await diagnose(self._context.paths)
         return pb.ListNodeChecksResponse(checks=[pb.NodeCheck(**asdict(check)) for check in checks])
 
     async def StartAllGuests(self, request: pb.StartAllGuestsRequest, context: Any) -> pb.StartAllGuestsResponse:
