@@ -19,13 +19,13 @@ from pathlib import Path
 from typing import IO, Any
 
 from kvorum.errors import CommandFailed, Timeout
-from kvorum.node import AGENT_SOCKET, IDENTITY_FILE
+from kvorum.node import AGENT_SOCKET, IDENTITY_FILE, write_atomically
 from lab import cgroups, processes
 from lab.files import etc_files
 from lab.layout import DISK_DIRECTORIES, IFUPDOWN2, INIT_SOCKET, PREFIX_LENGTH, SHARED, NodeLayout
 
 BOOT_TIMEOUT_S = 30.0
-_ACCELERATOR_CACHE = Path("/run/kvorum-lab-accel.json")
+_ACCELERATOR_CACHE = Path("/run/kvorum-lab-accel")
 # Console script -> its module, in start order. A daemon that is not installed is reported as missing.
 DAEMONS: Mapping[str, str] = {
     "kvorum-clusterfs": "clusterfs/main.py",
@@ -52,7 +52,7 @@ def install(node: NodeLayout) -> None:
     for directory in DISK_DIRECTORIES:
         (node.disk / directory).mkdir(parents=True, exist_ok=True)
     # libvirt's QEMU driver requires this directory. The agent fills it when the node gets its certificates.
-    (node.disk / "var/lib/kvorum/pki/qemu").mkdir(parents=True, mode=0o700)
+    (node.disk / "var/lib/kvorum/pki/qemu").mkdir(parents=True)
     (node.disk / "var/log/kvorum").mkdir()
     (node.disk / "var/log/libvirt").mkdir()
     node.etc_work.mkdir(exist_ok=True)
@@ -194,9 +194,11 @@ def _accelerator() -> str:
     """Probe KVM once for all labs. Where it is unusable, each probe costs seconds of CPU time."""
     from agent.hypervisors.kvm import accel
 
-    # In a thread, because the caller may be running an event loop.
-    with ThreadPoolExecutor(1) as pool:
-        return pool.submit(lambda: asyncio.run(accel.choose(cache=_ACCELERATOR_CACHE))).result()
+    if not _ACCELERATOR_CACHE.exists():
+        # In a thread, because the caller may be running an event loop.
+        with ThreadPoolExecutor(1) as pool:
+            write_atomically(_ACCELERATOR_CACHE, pool.submit(lambda: asyncio.run(accel.probe())).result().encode())
+    return _ACCELERATOR_CACHE.read_text()
 
 
 def _unit(name: str, program: str, *, needs: list[str]) -> dict[str, Any]:

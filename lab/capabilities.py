@@ -8,6 +8,7 @@ import platform
 import shutil
 from pathlib import Path
 
+from agent.host import qemu_user
 from lab.images import cache
 from lab.layout import NodeLayout
 from lab.node import Node
@@ -18,9 +19,9 @@ _PROBE_TIMEOUT_S = 120.0
 
 
 def place() -> Path:
-    """Return the cache directory for the current libvirtd, QEMU and kernel. It may not exist yet."""
+    """Return the cache directory for the current libvirtd, QEMU, its user and the kernel. It may not exist yet."""
     facts = [f"{path} {Path(path).stat().st_ctime_ns}" for path in _PROGRAMS]
-    return cache.place("capabilities", cache.key([], platform.release(), *facts))
+    return cache.place("capabilities", cache.key([], platform.release(), qemu_user.NAME, *facts))
 
 
 def install(node: NodeLayout) -> None:

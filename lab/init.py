@@ -6,9 +6,11 @@ it runs with `python -S` and uses only the standard library. It knows nothing ab
 formats.
 """
 
+import grp
 import json
 import os
 import socket
+import stat
 import subprocess
 import sys
 from collections.abc import Mapping
@@ -29,6 +31,7 @@ def main(boot_file: str) -> int:
     for number in (1, 2):
         os.dup2(console, number)
     os.chdir("/")
+    os.umask(0o022)
     syscalls.unshare(
         syscalls.CLONE_NEWNS
         | syscalls.CLONE_NEWNET
@@ -54,6 +57,7 @@ def _run_init(boot: Mapping[str, Any], handshake: int) -> None:
     syscalls.mount("none", "/", flags=syscalls.MS_REC | syscalls.MS_PRIVATE)
     _mount_disk(boot)
     _mount_kernel(boot["cgroups"])
+    _share_kvm()
     socket.sethostname(boot["name"])
     units = {unit["name"]: _unit(unit) for unit in boot["units"]}
     supervisor = Supervisor(units=units, environment=boot["environment"], socket_path=Path(boot["socket"]))
@@ -132,6 +136,24 @@ def _mount_kernel(cgroups: Mapping[str, Any]) -> None:
     syscalls.mount("tmpfs", "/dev/shm", kind="tmpfs", flags=flags, options="mode=1777")  # noqa: S108 -- the mount point itself
     for directory in ("lock", "kvorum", "libvirt", "lxc"):
         Path("/run", directory).mkdir(mode=0o755)
+
+
+def _share_kvm() -> None:
+    """Give the kvm group access to the node's /dev/kvm, as udev does on a real host. The machine's stays unchanged."""
+    device, group = Path("/dev/kvm"), grp.getgrnam("kvm").gr_gid
+    if not device.exists() or (device.stat().st_gid == group and device.stat().st_mode & stat.S_IWGRP):
+        return
+    own = Path("/run/devices/kvm")
+    own.parent.mkdir()
+    syscalls.mount("tmpfs", own.parent, kind="tmpfs", options="mode=700")
+    try:
+        os.mknod(own, stat.S_IFCHR, device.stat().st_rdev)
+    except PermissionError:
+        say("cannot create a device node: QEMU may be unable to open /dev/kvm")
+        return
+    os.chown(own, 0, group)
+    own.chmod(0o660)
+    syscalls.bind(str(own), str(device))
 
 
 def _mount_cgroups(cgroups: Mapping[str, Any]) -> None:

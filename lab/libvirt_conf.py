@@ -1,6 +1,6 @@
 """Rendering of libvirtd.conf and qemu.conf for lab nodes. No I/O.
 
-Lab nodes have neither systemd nor AppArmor, so QEMU runs as root. Real hosts use `agent.hypervisors.kvm.libvirt_conf`.
+Lab nodes have neither systemd nor AppArmor. Real hosts use `agent.hypervisors.kvm.libvirt_conf`.
 libvirtd never listens on the network. Nodes migrate guests through their agents and QEMU's own mutual TLS.
 """
 
@@ -55,14 +55,12 @@ def render_libvirtd(host: LibvirtHost) -> str:
 def render_qemu(host: LibvirtHost) -> str:
     """Render qemu.conf.
 
-    The agent manages disks, locks and limits, so libvirt's ownership, cgroup and namespace handling is disabled.
+    As on a real host, QEMU runs as libvirt's default user and libvirt assigns it the files in a domain's XML.
+    libvirt's cgroup and namespace handling is disabled, because the node already lives in its own.
     """
     pki = str(host.pki)
     return _render(
         {
-            "user": "root",
-            "group": "root",
-            "dynamic_ownership": 0,
             "remember_owner": 0,
             "security_driver": "none",
             "namespaces": [],

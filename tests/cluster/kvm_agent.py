@@ -53,7 +53,10 @@ class Agent:
         driver, vmid = self.driver, Vmid(given.get("vmid", 100))
         match method:
             case "start":
-                volumes = tuple(Volume(key, FileSource(Path(path)), kind) for key, path, kind in given["volumes"])
+                volumes = tuple(
+                    Volume(key, FileSource(Path(path)), kind, is_shared=path.startswith("/srv/shared/"))
+                    for key, path, kind in given["volumes"]
+                )
                 await driver.start(Guest(vmid, GuestConfig.parse(given["config"]), volumes, NodeName("n1"), 1), PERMIT)
             case "shutdown":
                 await driver.shutdown(vmid, timeout_s=given["timeout_s"])

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from agent.host import qemu_user
 from agent.host.commands import run
 from agent.hypervisors.driver import Guest, Permit, Volume
 from agent.hypervisors.kvm.domain_xml import KvmHost
@@ -14,6 +15,7 @@ from agent.storage.sources import FileSource
 from kvorum.config import GuestConfig
 from kvorum.errors import Refused
 
+SOCKET = Path("/run/kvorum/backup/900.nbd")
 NIC = "virtio=BC:24:11:00:09:00,bridge=vmbr0"
 
 
@@ -34,8 +36,9 @@ class Hook:
 
 
 async def check_block_jobs(driver, guest, target):
-    await driver.begin_backup(guest, {"virtio0": Path("/srv/shared/scratch")}, Path("/run/backup.sock"))
-    await run(["qemu-io", "-r", "-c", "read -P 7 0 1M", "nbd+unix:///virtio0?socket=/run/backup.sock"], timeout_s=60)
+    qemu_user.make_socket_directory(SOCKET.parent)
+    await driver.begin_backup(guest, {"virtio0": Path("/srv/shared/scratch")}, SOCKET)
+    await run(["qemu-io", "-r", "-c", "read -P 7 0 1M", f"nbd+unix:///virtio0?socket={SOCKET}"], timeout_s=60)
     await driver.abort_block_jobs(900)
     for switch in (False, True):
         target.path.write_bytes(bytes(1024**2))

@@ -17,6 +17,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
+from agent.membership import qemu_certificate
 from agent.pki import certificates, key_files
 from kvorum.node import Pki
 from lab.cluster import Lab
@@ -165,3 +166,4 @@ def install_certificates(nodes: list[KvmNode]) -> None:
         key_files.install(
             Pki(directory), ca=authority.certificate, certificate=signed, key=certificates.key_to_pem(key)
         )
+        qemu_certificate.issue(Pki(directory), authority, one.uid, now=now)

@@ -28,6 +28,7 @@ async def test_a_guest_starts_prints_powers_off_and_leaves_nothing(node: KvmNode
     assert seen["state"] == "running"
     command_line = Path(node.node.path(f"/proc/{seen['pid']}/cmdline")).read_bytes()
     assert b"guest=kvorum-100," in command_line
+    assert node.node.run(["ps", "-o", "user:20=,group:20=", str(seen["pid"])]).stdout.split() == ["libvirt-qemu"] * 2
     await node.beats_after(2)
     assert await node.call("console_log", tail_bytes=4) == (await node.call("console_log"))[-4:]
     await node.call("shutdown", timeout_s=30)

@@ -4,6 +4,7 @@ The guest's boot id and in-memory counter show that it did not restart. The test
 """
 
 import asyncio
+import os
 import signal
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -11,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from agent.host import qemu_user
 from lab.cluster import Lab
 
 from cluster.kvm_lab import Failed, KvmNode, kvm_lab, micro_disk, until
@@ -29,7 +31,8 @@ class Pair:
         self.target = target
 
     async def on_shared(self) -> None:
-        micro_disk(self.lab.shared / "images/100/vm-100-disk-0.raw")
+        # The storage driver does this when it activates a shared volume.
+        os.chown(micro_disk(self.lab.shared / "images/100/vm-100-disk-0.raw"), *qemu_user.ids())
         await self.source.start(SHARED_DISK)
 
     async def on_local(self, *, filled_mib: int) -> None:
