@@ -4,6 +4,7 @@ A node outside any cluster still serves its socket and reports that state. `acti
 starts anything, so the daemon recovers from a crash at any point. `retire` archives the data and never deletes it.
 """
 
+import errno
 import fcntl
 import logging
 import threading
@@ -37,7 +38,16 @@ from clusterfs.runtime import ReplicaRuntime
 from clusterfs.state.commands import MemberPut, MemberRemove, MemberRename, Write
 from clusterfs.state.membership import Member
 from kvorum import epochs
-from kvorum.errors import AlreadyExists, InvalidInput, KvorumError, NoQuorum, NotFound, OutcomeUnknown, Refused
+from kvorum.errors import (
+    AlreadyExists,
+    InvalidInput,
+    KvorumError,
+    NoQuorum,
+    NotFound,
+    OutcomeUnknown,
+    Refused,
+    Unreachable,
+)
 from kvorum.node import MOUNT, STATE, Identity, Pki, load_identity, save_identity
 
 log = logging.getLogger(__name__)
@@ -92,6 +102,8 @@ class Daemon:
         self._make_replica = make_replica
         self._on_broken = on_broken
         self._running: ReplicaRuntime | None = None
+        # Why the last attempt to resume failed, and the remedy.
+        self._failure = ("", "")
         # Held while the replica starts or stops.
         self._mutex = threading.Lock()
         self._following: threading.Thread | None = None
@@ -120,7 +132,12 @@ class Daemon:
             self._finish_rejoin()
             seed = seeds.load(self._places.clusterfs)
             if seed is not None and self._running is None:
-                self._start(load_identity(self._places.identity), seed)
+                identity = load_identity(self._places.identity)
+                try:
+                    self._start(identity, seed)
+                except OSError as error:
+                    self._failure = _explain(error, identity.address)
+                    raise
 
     def end_watches(self) -> None:
         """Close all watches so that open streams do not delay server shutdown."""
@@ -142,14 +159,22 @@ class Daemon:
         return self._running
 
     @property
+    def failure(self) -> str:
+        """Why the replica of a cluster member cannot start, or an empty string."""
+        return self._failure[0]
+
+    @property
     def running(self) -> ReplicaRuntime:
-        """Return the running replica. Raises Refused if this node is not in a cluster."""
-        if self._running is None:
+        """Return the running replica. Raises Refused outside a cluster, or Unreachable until the replica has started."""
+        if (running := self._running) is not None:
+            return running
+        if seeds.load(self._places.clusterfs) is None:
             raise Refused(
                 "this node is not in a cluster",
                 remedy="run 'kvorum cluster init' or 'kvorum cluster join ADDRESS TOKEN'",
             )
-        return self._running
+        message, remedy = self._failure
+        raise Unreachable(message or "the config store of this node is starting", remedy=remedy or "try again shortly")
 
     def activate(self, members: Sequence[Member], cluster_name: str, *, epoch: int = 0) -> None:
         """Start and mount the replica. On the first member, also wait until the store is writable."""
@@ -323,7 +348,7 @@ class Daemon:
         )
         self._note_change()
         running.start()
-        self._running = running
+        self._running, self._failure = running, ("", "")
         return running
 
     def _end(self, running: ReplicaRuntime) -> None:
@@ -397,6 +422,7 @@ class Daemon:
         stamp = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
         target = free_name(self._places.state, f"clusterfs-retired-{stamp}")
         self._places.clusterfs.rename(target)
+        self._failure = ("", "")
         return target
 
     @staticmethod
@@ -425,6 +451,16 @@ class Daemon:
             )
         except KvorumError as error:
             log.error("cannot remove %s from the member list: %s", member.name, error)
+
+
+def _explain(error: OSError, address: str) -> tuple[str, str]:
+    """Return the message and remedy for a replica that cannot start."""
+    if error.errno == errno.EADDRNOTAVAIL:
+        return (
+            f"this node's cluster address {address} is not configured on any interface",
+            "check the network and the DHCP server; if the address has changed, run 'kvorum cluster readdress --local IP'",
+        )
+    return f"the config store of this node cannot start: {error}", "see 'journalctl -u kvorum-clusterfs'"
 
 
 def _try_lock(lock: IO[bytes]) -> bool:

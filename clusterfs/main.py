@@ -94,7 +94,8 @@ def _resume(daemon: Daemon) -> None:
     try:
         daemon.resume()
     except OSError as error:
-        log.error("cannot start: %s; if the address of this node has changed, run 'kvorum cluster readdress'", error)
+        cause = daemon.failure or error
+        log.error("cannot start: %s; if the address of this node has changed, run 'kvorum cluster readdress'", cause)
 
 
 def _exit_on_failure(_error: AssertionError) -> None:

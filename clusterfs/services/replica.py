@@ -47,7 +47,9 @@ class ReplicaService(replica_pb2_grpc.ReplicaServiceServicer):
     ) -> replica_pb2.GetReplicaStatusResponse:
         running = self._daemon.active
         if running is None:
-            return replica_pb2.GetReplicaStatusResponse(active=False, supported_log_format=VERSION)
+            return replica_pb2.GetReplicaStatusResponse(
+                active=False, supported_log_format=VERSION, failure=self._daemon.failure
+            )
         status = running.replica.status()
         online = running.online()
         # The leader replicates to a removed node for a short time, which must not look like quorum.

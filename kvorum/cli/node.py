@@ -149,7 +149,9 @@ def shutdown(session: Session, name: str, yes: bool) -> None:
 @click.argument("name", default="", shell_complete=live_names.nodes)
 @_guests_option
 @click.option("--force", is_flag=True, help="Also start guests without 'onboot'.")
-@click.option("--boot", is_flag=True, help="Wait for the agent, quorum and storage. Used when the host boots.")
+@click.option(
+    "--boot", is_flag=True, help="Wait for the agent, the address, quorum and storage. Used when the host boots."
+)
 @output_option
 @click.pass_obj
 def startall(session: Session, name: str, vmids: tuple[int, ...], force: bool, boot: bool, output: str) -> None:

@@ -1,5 +1,7 @@
 """Guest ports, host interfaces and SDN on lab nodes. tests/host/test_network.py covers 802.1Q and bonds."""
 
+import subprocess
+
 import pytest
 from proxmoxer import ProxmoxAPI, ResourceException
 
@@ -138,6 +140,28 @@ def test_a_failed_rollback_restores_addresses_and_routes(cluster):
     n1.run(["kvorum", "network", "revert"])
     assert addresses(n1, "eth2") == ["198.18.0.2/24"] and not sysfs(n1, "vmbr3/mtu")
     assert "via 198.18.0.1 dev eth2" in n1.run(["ip", "route", "show", "198.19.0.0/24"]).stdout
+
+
+@pytest.mark.soak
+def test_onboot_guests_wait_for_a_late_address():
+    with served(1) as one:
+        with client_of(n1 := one.lab.node("n1")) as client:
+            client.tasks.wait(client.guests.create(170, GUEST_KIND_VM, {**MICRO, "onboot": "1"}))
+        n1.stop_unit("clusterfs")
+        n1.run(["ip", "address", "del", f"{n1.address}/24", "dev", "vmbr0"])
+        n1.start_unit("clusterfs")
+        n1.kill_unit("agent")
+        missing = f"cluster address {n1.address} is not configured"
+        with n1.popen(["timeout", "90", "kvorum", "node", "startall", "--boot"], stderr=subprocess.PIPE) as boot:
+            assert any(missing in line.decode() for line in boot.stderr)
+            for command in (["vm", "list"], ["cluster", "status"], ["doctor"]):
+                done = n1.run(["kvorum", *command], is_checked=False)
+                assert missing in " ".join((done.stdout + done.stderr).split()), command
+            login = ["-d", "username=root@pam", "-d", "password=x", "https://127.0.0.1:8006/api2/json/access/ticket"]
+            assert missing in n1.run(["curl", "-sik", *login]).stdout
+            n1.run(["ip", "address", "add", f"{n1.address}/24", "dev", "vmbr0"])
+            assert boot.wait() == 0
+        assert "running" in n1.run(["kvorum", "vm", "list"]).stdout
 
 
 def test_a_simple_zone_serves_dhcp_and_nat(cluster):

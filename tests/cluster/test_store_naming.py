@@ -96,6 +96,13 @@ async def test_daemon_with_lost_address_waits_for_readdress(nodes: list[Node]) -
         return not (await three.client.status()).active
 
     await eventually(is_served)
+
+    async def names_the_address() -> bool:
+        return "address 192.0.2.1" in (await three.client.status()).failure
+
+    await eventually(names_the_address)
+    with pytest.raises(errors.Unreachable, match=r"address 192\.0\.2\.1"):
+        await three.client.get("datacenter.cfg")
     elsewhere = three.identity.address.rpartition(".")[0] + ".80"
     await three.client.readdress(elsewhere)
 

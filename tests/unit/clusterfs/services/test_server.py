@@ -2,6 +2,7 @@
 
 import asyncio
 import dataclasses
+import errno
 import stat
 from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass
@@ -141,6 +142,24 @@ async def test_activation_makes_a_cluster_of_one_that_survives_a_restart(node: N
     await asyncio.to_thread(node.daemon.resume)
     assert (await node.client.status()).active
     assert not node.group.joining
+
+
+async def test_a_member_that_cannot_start_says_why_and_is_worth_retrying(node: Node, monkeypatch) -> None:
+    def fail(_self: object) -> None:
+        raise OSError(errno.EADDRNOTAVAIL, "Cannot assign requested address")
+
+    await node.activate()
+    await asyncio.to_thread(node.daemon.stop)
+    with pytest.raises(errors.Unreachable, match="starting"):
+        await node.client.get("nodes")
+    with monkeypatch.context() as patch, pytest.raises(OSError, match="Cannot assign"):
+        patch.setattr("clusterfs.daemon.ReplicaRuntime.start", fail)
+        await asyncio.to_thread(node.daemon.resume)
+    with pytest.raises(errors.PASSING, match=r"cluster address 127\.0\.0\.1") as caught:
+        await node.client.get("nodes")
+    assert "readdress" in caught.value.remedy and "127.0.0.1" in (await node.client.status()).failure
+    await asyncio.to_thread(node.daemon.resume)
+    assert not (await node.client.status()).failure
 
 
 async def test_failed_activation_leaves_no_state(node: Node) -> None:
