@@ -121,8 +121,9 @@ def _ports(facts: Facts) -> Check:
 
 def _watchdog(facts: Facts) -> Check:
     if not facts.watchdog or facts.watchdog.startswith("none"):
-        fix = "load the hardware watchdog's driver, or run 'modprobe softdog'"
-        return Check("watchdog", "warning", "none; an HA guest may run twice if this node hangs", fix)
+        fix = "load the hardware watchdog's driver or run 'modprobe softdog'"
+        message = f"{facts.watchdog or 'none'}; an HA guest may run twice if this node hangs"
+        return Check("watchdog", "warning", message, fix)
     if "NOT ARMED" in facts.watchdog:
         return Check("watchdog", "failure", facts.watchdog, "stop its other user, such as systemd's RuntimeWatchdogSec")
     if "nowayout" in facts.watchdog:

@@ -23,6 +23,7 @@ from agent.membership.view import Member, Membership, MembershipView
 from agent.pki import certificates, key_files
 from agent.store.connection import LocalClusterfs
 from ha import lease_state
+from ha.keeper.watchdog_choice import Devices
 from kvorum.errors import KvorumError, NotFound
 from kvorum.node import AGENT_PORT, GATEWAY_PORT, RAFT_PORT, Identity, load_identity
 from kvorum.v1 import cluster_pb2, cluster_pb2_grpc
@@ -80,7 +81,7 @@ def _read_host(paths: Paths) -> Facts:
     pems = {"CA": paths.pki.ca, "node": paths.pki.certificate}
     if paths.gateway_pem.exists():
         pems["HTTPS"] = paths.gateway_pem
-    device = Path("/dev/watchdog")
+    device, unusable = Devices().choose()
     facts = Facts(
         now=datetime.now(UTC),
         cpu_flags=frozenset(flags[1].split() if flags else ()),
@@ -97,7 +98,7 @@ def _read_host(paths: Paths) -> Facts:
         services={name: _accepts(path) for name, path in sockets.items()}
         | {name: _is_locked(path) for name, path in locks.items()},
         watchdog=lease_state.read(paths.keeper / lease_state.STATE_FILE.name).watchdog
-        or (str(device) if device.is_char_device() else ""),
+        or (str(device.path) if device else unusable and f"none: {unusable}"),
         exposed_paths=[str(path) for path in (*sockets.values(), paths.pki.key) if _is_exposed(path)],
         certificates={name: _validity(path) for name, path in pems.items()},
     )

@@ -29,6 +29,7 @@ from .slot_writer import SlotWriterClient, serve_writes
 from .store_worker import StoreWorker
 from .supervisor import start_supervisor
 from .watchdog import SOCKET_ENV, Device, boot_status, find
+from .watchdog_choice import Devices
 
 log = logging.getLogger("kvorum-keeper")
 
@@ -83,9 +84,10 @@ def wait_for_identity() -> str:
 
     Returns an empty string if the node has left its cluster but a guest list remains to be cleaned up.
     """
-    with closing(Device()) as device:
+    chosen, _ = Devices().choose()
+    with closing(Device(chosen.path, facts=chosen.facts) if chosen else Device()) as device:
         # A nowayout watchdog that was armed in a previous cluster must still be fed.
-        must_adopt = not os.environ.get(SOCKET_ENV) and device.is_unstoppable()
+        must_adopt = chosen is not None and not os.environ.get(SOCKET_ENV) and device.is_unstoppable()
         while True:
             try:
                 return load_identity().uid
@@ -121,8 +123,9 @@ def main() -> None:
         line.slots = SlotWriterClient(start_supervisor(serve_writes, close_in_child=[lock, to_courier.fileno()]), uid)
     start_log_thread()
     box = incidents.IncidentRecorder()
-    watchdog = find()
-    if missed := incidents.detect_unclean_shutdown(incidents.read(), boot_id(), uid=uid, boot_status=boot_status()):
+    watchdog = find(Devices())
+    last_reset = max((boot_status(one.facts) for one in Devices().candidates()), default="")
+    if missed := incidents.detect_unclean_shutdown(incidents.read(), boot_id(), uid=uid, boot_status=last_reset):
         log.warning("%s", missed.cause)
         box.put(missed)
     box.start()

@@ -15,6 +15,9 @@ from pathlib import Path
 from typing import Protocol
 
 from ha.lease_state import boottime
+from ha.leases import WATCHDOG_MAX_S
+
+from .watchdog_choice import SOFTDOG, WDIOF_ALARMONLY, Devices
 
 log = logging.getLogger(__name__)
 
@@ -27,10 +30,10 @@ PET_PERIOD_S = 0.25
 REOPEN_S = 1.0
 # sysfs attributes of the first device, readable without opening it.
 SYSFS_DIR = Path("/sys/class/watchdog/watchdog0")
-SOFTDOG = "Software Watchdog"
 # Timeouts to try for an idle device that cannot be disarmed. Drivers reject values above their limit.
 IDLE_TIMEOUTS_S = (3600, 600, 255, 120, 60, 30)
 # linux/watchdog.h
+_WDIOC_GETSUPPORT = 0x80285700
 _WDIOC_SETTIMEOUT = 0xC0045706
 _WDIOC_GETTIMEOUT = 0x80045707
 _WDIOF_CARDRESET = 0x20
@@ -88,6 +91,7 @@ class Device:
         self._reopen_at = 0.0
         # Timeout reported by the driver once the device is open.
         self._granted_s = 0
+        self._is_alarm_only = False
 
     def arm(self, timeout_s: float) -> None:
         self._wanted_s = timeout_s
@@ -108,7 +112,9 @@ class Device:
         except OSError as error:
             self._trouble = f"rejected a timeout of {int(timeout_s)} s: {error.strerror}"
         self._granted_s = _timeout_of(self._handle)
-        log.log(logging.ERROR if self._is_slow() or self._trouble else logging.INFO, "watchdog: %s", self.describe())
+        self._is_alarm_only = _is_alarm_only(self._handle)
+        is_faulty = self._is_slow() or self._trouble or self._is_alarm_only
+        log.log(logging.ERROR if is_faulty else logging.INFO, "watchdog: %s", self.describe())
 
     def pet(self) -> None:
         if self._handle is not None:
@@ -162,6 +168,9 @@ class Device:
             return f"{kind} {self._path}, idle, but cannot be disarmed (nowayout), {self._granted_s} s"
         if self._handle is None:
             return f"{kind} {self._path}, " + (f"NOT ARMED: it {self._trouble}" if self._trouble else "not armed")
+        if self._is_alarm_only or (self._is_slow() and self._granted_s > WATCHDOG_MAX_S):
+            cause = "only raises an alarm" if self._is_alarm_only else f"fires only after {self._granted_s} s"
+            return f"none: {named} {self._path} {cause}; choose another device in /etc/default/kvorum"
         if self._is_slow():
             return (
                 f"{kind} {self._path}, armed, but its timeout is {self._granted_s} s instead of "
@@ -181,10 +190,10 @@ class Device:
 
 
 class AwaitedDevice(SystemCall):
-    """The reboot(2) fallback, which switches to the device as soon as its driver is loaded."""
+    """The reboot(2) fallback, which switches to a device as soon as a usable one appears."""
 
-    def __init__(self, path: Path) -> None:
-        self._path = path
+    def __init__(self, devices: Devices, reason: str) -> None:
+        self._devices, self._reason = devices, reason
         self._device: Device | None = None
         self._wanted_s = 0.0
         self._check_at = 0.0
@@ -199,9 +208,9 @@ class AwaitedDevice(SystemCall):
             self._device.pet()
         elif boottime() >= self._check_at:
             self._check_at = boottime() + REOPEN_S
-            if self._path.is_char_device():
-                log.info("found the watchdog %s", self._path)
-                self._device = Device(self._path)
+            self._device, self._reason = _choose(self._devices)
+            if self._device is not None:
+                log.info("found a watchdog: %s", self._device.describe())
                 if self._wanted_s:
                     self._device.arm(self._wanted_s)
 
@@ -211,7 +220,23 @@ class AwaitedDevice(SystemCall):
             self._device.disarm()
 
     def describe(self) -> str:
-        return super().describe() if self._device is None else self._device.describe()
+        if self._device is not None:
+            return self._device.describe()
+        return super().describe() + (f" ({self._reason})" if self._reason else "")
+
+
+def _choose(devices: Devices) -> tuple[Device | None, str]:
+    chosen, reason = devices.choose()
+    if chosen is None:
+        return None, reason
+    devices.remember(chosen)
+    return Device(chosen.path, facts=chosen.facts), ""
+
+
+def _is_alarm_only(handle: int) -> bool:
+    with suppress(OSError):
+        return bool(struct.unpack_from("I", fcntl.ioctl(handle, _WDIOC_GETSUPPORT, bytes(40)))[0] & WDIOF_ALARMONLY)
+    return False
 
 
 def _timeout_of(handle: int) -> int:
@@ -304,18 +329,19 @@ class Supervisor:
             self._socket = None
 
 
-def find(path: Path = DEVICE) -> Watchdog:
-    """Select the watchdog: the external supervisor if configured, else the device, else the reboot(2) fallback."""
+def find(devices: Devices) -> Watchdog:
+    """Select the watchdog: the external supervisor if configured, else a device, else the reboot(2) fallback."""
     if supervisor := os.environ.get(SOCKET_ENV):
         return Supervisor(Path(supervisor))
-    if path.is_char_device():
-        return Device(path)
+    device, reason = _choose(devices)
+    if device is not None:
+        return device
     log.warning(
-        "NO WATCHDOG: %s does not exist. If the keeper dies, this host will not be reset and HA guests may run "
-        "twice. Load your hardware watchdog's driver or softdog.",
-        path,
+        "NO WATCHDOG: %s. If the keeper dies, this host will not be reset and HA guests may run twice. Load your "
+        "hardware watchdog's driver or softdog.",
+        reason or f"{DEVICE} does not exist",
     )
-    return AwaitedDevice(path)
+    return AwaitedDevice(devices, reason)
 
 
 def reboot() -> None:

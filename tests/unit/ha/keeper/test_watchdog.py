@@ -12,6 +12,7 @@ import pytest
 from agent.ha.admission import watchdog_warnings
 from ha.keeper import watchdog
 from ha.keeper.watchdog import SOCKET_ENV, Device, Supervisor, SystemCall, boot_status, find
+from ha.keeper.watchdog_choice import DEVICE_ENV, Devices
 
 
 class Listener:
@@ -138,10 +139,60 @@ def test_missing_listener_is_logged_once_and_reconnected(
 
 def test_supervisor_socket_takes_precedence(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(SOCKET_ENV, str(path))
-    assert isinstance(find(Path(os.devnull)), Supervisor)
+    devices = host_with(path.parent, {})
+    assert isinstance(find(devices), Supervisor)
     monkeypatch.delenv(SOCKET_ENV)
-    assert isinstance(find(Path(os.devnull)), Device)
-    assert isinstance(find(path), SystemCall)
+    assert isinstance(find(devices), Device)
+    assert isinstance(find(host_with(path.parent / "other")), SystemCall)
+
+
+def host_with(base: Path, *drivers: dict[str, str]) -> Devices:
+    """Return devices that are links to /dev/null, with the given sysfs attributes."""
+    devices = Devices(base / "dev", base / "sysfs", base / "record")
+    devices.dev.mkdir(parents=True, exist_ok=True)
+    for number, facts in enumerate(drivers):
+        (devices.dev / f"watchdog{number or ''}").symlink_to(os.devnull)
+        (devices.sysfs / f"watchdog{number}").mkdir(parents=True)
+        for name, value in facts.items():
+            (devices.sysfs / f"watchdog{number}" / name).write_text(f"{value}\n")
+    return devices
+
+
+@pytest.mark.parametrize("useless", [{"identity": "iamt_wdt"}, {"options": "0x8580"}, {"min_timeout": "120"}])
+def test_a_device_that_cannot_reset_in_time_is_skipped(tmp_path, monkeypatch, useless):
+    monkeypatch.delenv(SOCKET_ENV, raising=False)
+    alone = find(host_with(tmp_path / "a", useless)).describe()
+    assert "dev/watchdog (" in alone and watchdog_warnings({"n1": alone})
+    found = find(host_with(tmp_path / "b", useless, {"identity": "Software Watchdog"}))
+    assert found.describe() == f"softdog {tmp_path}/b/dev/watchdog1, not armed"
+
+
+@pytest.mark.parametrize(
+    ("name", "start"),
+    [("", "hardware"), ("softdog", "softdog"), ("/dev/watchdog1", "softdog"), ("iTCO_wdt", "hardware"), ("x", "none")],
+)
+def test_the_operator_chooses_the_device(tmp_path, monkeypatch, name, start):
+    monkeypatch.delenv(SOCKET_ENV, raising=False)
+    monkeypatch.setenv(DEVICE_ENV, name)
+    devices = host_with(tmp_path, {"identity": "iTCO_wdt"}, {"identity": "Software Watchdog"})
+    assert find(devices).describe().startswith(start)
+
+
+def test_a_new_choice_does_not_abandon_an_armed_device(tmp_path, monkeypatch):
+    monkeypatch.delenv(SOCKET_ENV, raising=False)
+    devices = host_with(tmp_path, {"identity": "iTCO_wdt", "state": "active"}, {"identity": "Software Watchdog"})
+    find(devices)
+    monkeypatch.setenv(DEVICE_ENV, "softdog")
+    assert find(devices).describe().startswith("hardware")
+    (devices.sysfs / "watchdog0/state").write_text("inactive\n")
+    assert find(devices).describe().startswith("softdog")
+
+
+@pytest.mark.parametrize("driver", [{"flags": 0x400}, {"granted": 120}])
+def test_a_device_that_proves_useless_when_opened_counts_as_none(tmp_path, monkeypatch, driver):
+    device = FakeDriver(tmp_path, monkeypatch, **driver).open()
+    device.arm(9.0)
+    assert watchdog_warnings({"n1": device.describe()}) and "watchdog: 120" not in device.describe()
 
 
 def test_unavailable_device_does_not_crash_keeper(path: Path, caplog: pytest.LogCaptureFixture) -> None:
@@ -188,18 +239,22 @@ def test_busy_device_is_not_retried_after_disarm(
 class FakeDriver:
     """A fake device file and its sysfs attributes. `granted` overrides the requested timeout."""
 
-    def __init__(self, base: Path, monkeypatch: pytest.MonkeyPatch, *, granted: int = 0, **facts: str) -> None:
+    def __init__(
+        self, base: Path, monkeypatch: pytest.MonkeyPatch, *, granted: int = 0, flags: int = 0, **facts: str
+    ) -> None:
         self.device = base / "watchdog"
         self.device.write_bytes(b"")
         self.facts = base / "facts"
         self.facts.mkdir()
         for name, value in facts.items():
             (self.facts / name).write_text(f"{value}\n")
-        self._granted = granted
+        self._granted, self._flags = granted, flags
         self._set = 0
         monkeypatch.setattr("fcntl.ioctl", self._ioctl)
 
     def _ioctl(self, _handle: int, request: int, argument: bytes) -> bytes:
+        if request == 0x80285700:
+            return struct.pack("II32s", self._flags, 0, b"")
         (value,) = struct.unpack("I", argument)
         if request == 0xC0045706:
             self._set = value
@@ -269,11 +324,11 @@ def test_a_nowayout_device_is_fed_while_idle(
 def test_a_device_that_appears_later_is_armed(tmp_path, monkeypatch, clock):
     monkeypatch.delenv(SOCKET_ENV, raising=False)
     FakeDriver(tmp_path, monkeypatch)
-    found = find(tmp_path / "late")
+    found = find(host_with(tmp_path))
     found.arm(9.0)
     found.pet()
     assert "no usable watchdog on n1:" in watchdog_warnings({"n1": found.describe()})[0]
-    (tmp_path / "late").symlink_to(os.devnull)
+    host_with(tmp_path, {})
     clock[0] += 2
     found.pet()
     assert found.describe().endswith("armed, 9 s")
