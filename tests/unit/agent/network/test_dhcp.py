@@ -1,4 +1,4 @@
-"""The client ID that keeps a DHCP lease. The samples are what Debian's clients sent to dnsmasq."""
+"""The client ID that keeps a DHCP lease."""
 
 import random
 
