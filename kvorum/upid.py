@@ -37,6 +37,7 @@ WORKER_TYPES = frozenset(
         "auth-realm-sync",
         "aplupdate",
         "replicate",
+        *("selftest", "selftestreset"),
         *("srvreload", "reloadnetworkall"),
         *(f"acme{verb}" for verb in ("register", "update", "deactivate", "newcert", "renew", "revoke")),
         *("startall", "stopall", "suspendall", "migrateall"),

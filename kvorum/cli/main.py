@@ -26,6 +26,7 @@ _SECTIONS = {
         "cluster": "Create, join, leave and recover a cluster.",
         "node": "Manage cluster nodes.",
         "doctor": "Check a node and suggest fixes.",
+        "selftest": "Check the cluster with temporary guests.",
         "network": "Manage a node's bridges, bonds and VLANs.",
         "sdn": "Manage cluster-wide guest networks.",
         "firewall": "Manage the datacenter, node and guest firewalls.",

@@ -30,6 +30,7 @@ from kvorum.client.notifications import NotificationApi
 from kvorum.client.realms import RealmApi
 from kvorum.client.replication import ReplicationApi
 from kvorum.client.sdn import SdnApi
+from kvorum.client.selftest import SelftestApi
 from kvorum.client.settings import SettingsApi
 from kvorum.client.snapshots import SnapshotApi
 from kvorum.client.status import StatusApi
@@ -78,6 +79,7 @@ class Client:
         self.events = EventApi(connection)
         self.notifications = NotificationApi(connection)
         self.config = ConfigApi(connection)
+        self.selftest = SelftestApi(connection)
 
     @property
     def target(self) -> str:

@@ -10,6 +10,8 @@ const TITLES: Record<string, string> = {
   verifybackups: "Verify backups",
   replicate: "Replication",
   restoretest: "Restore test",
+  selftest: "Self-test",
+  selftestreset: "Failover drill",
   restoreconfig: "Restore configuration",
   imgcopy: "Upload",
   imgdel: "Delete volume",

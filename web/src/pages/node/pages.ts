@@ -1,4 +1,4 @@
-import { FileBadge, Gauge, SquareTerminal, Stethoscope } from "lucide-preact";
+import { FileBadge, FlaskConical, Gauge, SquareTerminal, Stethoscope } from "lucide-preact";
 import type { Pages } from "@/pages/registry";
 import { can } from "@/state";
 
@@ -32,6 +32,14 @@ export const pages: Pages = {
       order: 25,
       visible: requires("Sys.Audit"),
       load: () => import("./Doctor"),
+    },
+    {
+      id: "selftest",
+      title: "Self-test",
+      icon: FlaskConical,
+      order: 26,
+      visible: () => can("/", "Sys.Audit"),
+      load: () => import("./Selftest"),
     },
     {
       id: "certificates",
