@@ -4,6 +4,7 @@ from agent.network.kernel_state import KernelState, address_commands, link_comma
 
 MAC = "02:00:00:00:00:01"
 ADDRESS = {"family": "inet", "local": "192.0.2.2", "prefixlen": 32, "scope": "global", "dynamic": True}
+ADDRESS |= {"valid_life_time": 3600, "preferred_life_time": 3600}
 
 
 def link(kind="", data=None, **row):
