@@ -4,6 +4,7 @@ It changes only with the set of volumes or the guest's owner, so replication run
 """
 
 import re
+from collections.abc import Collection
 
 import msgspec
 
@@ -15,6 +16,12 @@ class Replica(msgspec.Struct, frozen=True, kw_only=True):
     volumes: tuple[str, ...]
     # The guest's ownership generation that the data comes from.
     generation: int
+    # Copies of volumes that the owner has freed since. A new volume may have taken the name, so they are not usable.
+    freed: tuple[str, ...] = ()
+
+    def without(self, gone: Collection[str]) -> "Replica":
+        volumes = tuple(one for one in self.volumes if one not in gone)
+        return msgspec.structs.replace(self, volumes=volumes, freed=(*self.freed, *gone))
 
 
 def replica_path(node: str, vmid: int | str) -> str:

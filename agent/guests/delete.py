@@ -14,9 +14,8 @@ from .disk_config import is_owned, owned_volumes
 from .inventory import GuestFile
 from .templates import require_no_clones
 from .unused import own_disks
-from .volume_access import uses_of
+from .volume_access import free_or_warn
 from .volume_allocation import content_of
-from .volume_references import format_uses
 
 # Removes what another feature stores about a guest.
 DeletionHook = Callable[[OperationContext, TaskHandle, GuestFile], Awaitable[None]]
@@ -81,10 +80,6 @@ async def _free_volumes(host: OperationContext, handle: TaskHandle, file: GuestF
             handle.log(f"cannot search storage {storage} for unreferenced disks: {error.message}")
     for volid in dict.fromkeys(one for one in volumes if is_owned(one, file.vmid)):
         try:
-            if others := [use for use in await uses_of(host, storages, volid) if use.vmid != file.vmid]:
-                handle.warn(f"keeping {volid}: it is used by guest {format_uses(others)}")
-                continue
-            await storages.free(volid)
-            handle.log(f"freed {volid}")
+            await free_or_warn(host, handle, volid, by=file.vmid)
         except NotFound:
             handle.log(f"{volid} was already removed")

@@ -25,9 +25,10 @@ from kvorum.ids import Vmid, Volid
 from .context import OperationContext, resolve
 from .disk_config import Disk, is_disk_key, is_owned, parse_disk
 from .inventory import GuestFile, GuestKind
-from .volume_allocation import SECTOR_BYTES
 
 _POLL_INTERVAL_S = 1.0
+# With direct I/O, QEMU refuses an image whose size is not a multiple of the host's sector size.
+ALIGNMENT_BYTES = 4096
 # Proxmox VE's lock for container disk operations. Without a lock, HA may move a stopped guest's config.
 LOCK = "disk"
 UNLOCK_DISK = "unlock-disk"
@@ -88,12 +89,15 @@ async def resize_disk(
                 f"{volid} is a directory and cannot be resized",
                 remedy="to limit its size, move it to an image: kvorum ct move-disk VMID KEY STORAGE --format raw",
             )
-        wanted = -(-(before + size_bytes if is_more else size_bytes) // SECTOR_BYTES) * SECTOR_BYTES
+        wanted = before + size_bytes if is_more else size_bytes
         if wanted < before:
             raise Refused(
                 f"{key} is {render_size(before)} and cannot shrink",
                 remedy="specify a larger size, or +SIZE to grow by that amount",
             )
+        if wanted > before:
+            wanted = -(-wanted // ALIGNMENT_BYTES) * ALIGNMENT_BYTES
+        await _require_sole_user(host, file, key, volid)
         # Growing cannot be undone.
         handle.commit()
 
@@ -117,6 +121,16 @@ async def resize_disk(
         await record(wanted)
 
 
+async def _require_sole_user(host: OperationContext, file: GuestFile, key: str, volid: Volid) -> None:
+    """Raise Refused if the volume may be open other than as `key`, since only that user learns of the new size."""
+    storages = await host.storages()
+    await storages.require_unused(volid, "resized", by=file.vmid)
+    if (await host.observe(file)).state is not RunState.stopped:
+        for other in (await storages.users(volid)).guests:
+            if not other.section and other.key != key and not other.key.startswith("unused"):
+                raise Refused(f"{volid} is also attached as {other.key}", remedy=f"stop guest {file.vmid} first")
+
+
 async def grow(host: OperationContext, handle: TaskHandle, file: GuestFile, key: str, size_bytes: int) -> int:
     """Grow a disk's volume and a container's file system, and return the size after rounding."""
     storages, volid = await host.storages(), find_disk(file, key)[1]
@@ -126,10 +140,10 @@ async def grow(host: OperationContext, handle: TaskHandle, file: GuestFile, key:
         arguments = {"path": file.path}
         handle.undo(lambda: unlock_disk(host, arguments), UndoStep(kind=UNLOCK_DISK, arguments=arguments))
         await host.rewrite(file, file.config.set("lock", LOCK), reason="lock for file system resize")
-        size_bytes = await storages.resize(volid, size_bytes)
+        size_bytes = await storages.resize(volid, size_bytes, by=file.vmid)
         await filesystem.grow(storages, volid, in_use=in_use)
         return size_bytes
-    size_bytes = await storages.resize(volid, size_bytes, in_use=in_use)
+    size_bytes = await storages.resize(volid, size_bytes, in_use=in_use, by=file.vmid)
     if in_use:
         await block_jobs(host, file).grow_disk(resolve(file, storages), key, size_bytes)
     return size_bytes

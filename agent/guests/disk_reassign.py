@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from agent.storage.naming import without_base
+from agent.storage.users import format_names
 from agent.tasks import TaskHandle, UndoStep
 from agent.tasks.queue import TASK_QUEUE_TIMEOUT_S
 from kvorum.config import GuestConfig
@@ -23,8 +24,6 @@ from .disk_move import with_unused, without_unused
 from .disk_operations import find_disk, is_in_use
 from .inventory import GuestFile, GuestKind
 from .schema import check_config
-from .volume_access import uses_of
-from .volume_references import format_uses
 
 SETTLE_REASSIGN = "settle-disk-reassign"
 _FIRMWARE_KEYS = {"efidisk0", "tpmstate0"}
@@ -53,9 +52,12 @@ async def check_reassign(host: OperationContext, file: GuestFile, spec: Reassign
     for guest, key in ((file, spec.key), (target, spec.target_key)):
         if await is_in_use(host, guest, key):
             raise Refused(f"guest {guest.vmid} is running", remedy="stop it first, or use an 'unusedN' key")
-    if len(uses := await uses_of(host, storages, volid)) > 1:
+    await storages.require_unused(volid, "reassigned", by=file.vmid)
+    if storages.is_base(volid):
+        raise Refused(f"{volid} is a read-only base volume", remedy="make a full clone of its template instead")
+    if len(uses := (await storages.users(volid)).guests) > 1:
         raise Refused(
-            f"{volid} has other references: guest {format_uses(uses)}",
+            f"{volid} has other references: guest {format_names(uses)}",
             remedy="delete the snapshots and entries that use it",
         )
     await storages.describe(volid)
@@ -112,7 +114,7 @@ async def reassign_disk(host: OperationContext, handle: TaskHandle, vmid: Vmid, 
         arguments = {"vmid": str(vmid), "old": old, "target": str(target.vmid), "new": new}
         handle.undo(lambda: settle_reassign(host, arguments), UndoStep(kind=SETTLE_REASSIGN, arguments=arguments))
         target = await host.rewrite(target, with_unused(target.config, new), reason=f"begin reassigning {old}")
-        await storages.rename(old, new)
+        await storages.rename(old, new, by=vmid)
         await host.change(file, lambda config: _without(config, file.kind, old), reason=f"reassign {spec.key}")
         entry = _entry(disk, new, spec.target_key)
         await host.change(

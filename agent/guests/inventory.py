@@ -112,7 +112,7 @@ class Inventory:
     async def all(self, *, linearizable: bool = False) -> list[GuestFile]:
         """Return all guests, sorted by ID. A linearizable read raises NoQuorum without quorum."""
         if linearizable:
-            await self._catch_up()
+            await self.catch_up()
         entries = await self._store.list("nodes", recursive=True, with_content=True)
         files = [file for entry in entries if (file := _file(entry)) is not None]
         return sorted(files, key=lambda file: file.vmid)
@@ -174,7 +174,7 @@ class Inventory:
                 found = await self.find(vmid)
             except NotFound:
                 # The local replica may be far behind if it has just started.
-                await self._catch_up()
+                await self.catch_up()
                 found = await self.find(vmid)
             try:
                 return await self.at(found.path, linearizable=True)
@@ -182,7 +182,7 @@ class Inventory:
                 continue  # our replica lagged behind; the linearizable read has made it catch up
         raise NotFound(f"there is no guest {vmid}")
 
-    async def _catch_up(self) -> None:
+    async def catch_up(self) -> None:
         """Wait until the local replica has all changes committed before this call. Raises NoQuorum."""
         with suppress(NotFound):
             await self._store.get("nodes", linearizable=True)

@@ -24,9 +24,8 @@ from .schema import check_config
 from .templates import check_template_change, convert_disks, require_no_clones
 from .unused import own_disks, track_unused
 from .vm_start import SUSPENDED, without_saved_state
-from .volume_access import uses_of
+from .volume_access import free_or_warn
 from .volume_allocation import VolumeSpec, make_volumes, plan_volumes
-from .volume_references import format_uses
 
 # Default queue timeout. It is short because the caller waits synchronously.
 QUEUE_TIMEOUT_S = 15.0
@@ -106,6 +105,19 @@ def _check_disk_change(file: GuestFile, key: str, value: str | None) -> None:
         file.require_valid()
 
 
+def _check_privilege_change(file: GuestFile, changes: Changes) -> None:
+    """Refuse to switch `unprivileged`, since the owners of the container's files would stay as they are."""
+    if "unprivileged" not in changes:
+        return
+    wanted = options.is_enabled({"unprivileged": changes["unprivileged"] or "0"}, "unprivileged")
+    if wanted != options.is_enabled(file.config, "unprivileged"):
+        raise Refused(
+            f"cannot change 'unprivileged' of container {file.vmid}: its files would have the wrong owners",
+            remedy=f"back it up, and restore it with unprivileged={int(wanted)}",
+            details={"field": "unprivileged"},
+        )
+
+
 async def check_update(
     host: OperationContext,
     file: GuestFile,
@@ -118,6 +130,7 @@ async def check_update(
     for key in (*settings, *delete_keys):
         if is_disk_key(key, file.kind) and key in file.config:
             _check_disk_change(file, key, settings.get(key))
+    _check_privilege_change(file, plan.changes)
     changed = {key: value for key, value in settings.items() if file.config.get(key) != value}
     plan.warnings.extend(await check_resources(host, file.kind, changed))
     if "template" in plan.changes:
@@ -186,8 +199,4 @@ async def _erase(host: OperationContext, handle: TaskHandle, file: GuestFile, vo
 
 async def _free(host: OperationContext, handle: TaskHandle, volumes: Sequence[Volid]) -> None:
     for volid in volumes:
-        storages = await host.storages()
-        if uses := await uses_of(host, storages, volid):
-            handle.warn(f"keeping {volid}: it is in the config or a snapshot of guest {format_uses(uses)}")
-        else:
-            await storages.free(volid)
+        await free_or_warn(host, handle, volid, to_trash=not STATE_VOLUME.search(volid))

@@ -5,17 +5,15 @@ from collections.abc import AsyncIterator, Sequence
 from agent.hypervisors.driver import RunState
 from agent.storage.driver import VolumeInfo
 from agent.storage.naming import GUEST_CONTENT, without_base
-from agent.store.edit import load
 from agent.tasks import TaskHandle
 from agent.tasks.queue import TASK_QUEUE_TIMEOUT_S
-from ha.replicas import parse_replica, replica_path
 from kvorum.errors import Refused
 from kvorum.ids import NodeName, Vmid, Volid
 
 from .context import OperationContext, Storages
 from .disk_config import is_owned
 from .inventory import GuestFile
-from .volume_references import VolumeUse, format_uses, uses_of_storage, uses_of_volume
+from .volume_references import VolumeUse, uses_of_storage, uses_of_volume
 
 
 async def check_removable(host: OperationContext, storages: Storages, volid: Volid) -> VolumeInfo:
@@ -24,11 +22,7 @@ async def check_removable(host: OperationContext, storages: Storages, volid: Vol
     Raises Refused if it is referenced, protected or part of a migration; also NotFound or NoQuorum.
     """
     volume = await storages.describe(volid)
-    if uses := await uses_of(host, storages, volid):
-        raise Refused(
-            f"volume {volid} is used by guest {format_uses(uses)}",
-            remedy="remove it from the guest's config first: kvorum guest set VMID --delete KEY",
-        )
+    await storages.require_unused(volid, "deleted")
     if (owner := await owner_of(host, volid)) not in (None, host.node()):
         raise Refused(
             f"volume {volid} belongs to guest {volume.vmid}, which is on {owner}",
@@ -36,9 +30,6 @@ async def check_removable(host: OperationContext, storages: Storages, volid: Vol
         )
     if volume.vmid is not None and host.is_migrating(volume.vmid):
         raise Refused(f"guest {volume.vmid} is being migrated", remedy="wait for the migration to finish")
-    if without_base(volid) in await _replicas(host, volume.vmid):
-        raise Refused(f"volume {volid} is a replica of guest {volume.vmid}", remedy="delete its replication job")
-    await storages.require_no_clones(volid)
     if volume.is_protected:
         raise Refused(f"volume {volid} is protected", remedy="disable its protection first")
     return volume
@@ -57,14 +48,26 @@ async def remove_volume(host: OperationContext, handle: TaskHandle, volid: Volid
 
 
 async def free_if_unreferenced(host: OperationContext, volid: Volid) -> None:
-    """Free a volume during cleanup, unless a guest references it.
+    """Free a volume during cleanup, unless it is in use.
 
     A failed task may have updated the config and only lost the response. Raises NoQuorum and keeps the volume if
-    references cannot be checked.
+    its users cannot be checked.
     """
     storages = await host.storages()
-    if not await uses_of(host, storages, volid):
+    if not await storages.users(volid):
         await storages.free(volid)
+
+
+async def free_or_warn(
+    host: OperationContext, handle: TaskHandle, volid: Volid, *, by: Vmid | None = None, to_trash: bool = False
+) -> bool:
+    """Free a volume, or warn and return False if anything but guest `by` uses it."""
+    storages = await host.storages()
+    if users := await storages.users(volid, by=by):
+        handle.warn(f"keeping {volid}: it is used by {users}")
+        return False
+    await storages.free(volid, by=by, to_trash=to_trash)
+    return True
 
 
 async def read_volume(host: OperationContext, volid: Volid) -> AsyncIterator[bytes]:
@@ -76,36 +79,28 @@ async def read_volume(host: OperationContext, volid: Volid) -> AsyncIterator[byt
             yield piece
         return
     async with host.queue.turn(volume.vmid, f"read {volid}"):
-        for use in uses_here(host, storages, await host.inventory.all(), volid):
-            if use.file.node != host.node():
+        for use in (await storages.users(volid, needs_quorum=False)).guests:
+            if use.node != host.node():
                 raise Refused(
-                    f"guest {use.vmid}, which uses {volid}, is on {use.file.node}",
+                    f"guest {use.vmid}, which uses {volid}, is on {use.node}",
                     remedy="send the request to that node",
                 )
-            if (await host.observe(use.file)).state is not RunState.stopped:
+            if (await host.observe(await host.inventory.find(use.vmid))).state is not RunState.stopped:
                 raise Refused(f"guest {use.vmid} is running and uses {volid}", remedy="stop it first")
         async for piece in storages.read(volid):
             yield piece
 
 
 async def orphaned_volumes(host: OperationContext, storage: str) -> list[VolumeInfo]:
-    """Return the guest volumes that no config or linked clone refers to, skipping locked and migrating guests."""
+    """Return the guest volumes that nothing uses, skipping locked and migrating guests."""
     storages = await host.storages()
     volumes = [volume for volume in await storages.list(storage) if volume.content in GUEST_CONTENT]
     files = await host.inventory.all(linearizable=True)
     busy = {file.vmid for file in files if "lock" in file.config or host.is_migrating(file.vmid)}
     visible = [file for file in files if storages.options(storage).is_shared or file.node == host.node()]
     used = {without_base(use.volid) for use in uses_of_storage(visible, storage)}
-    used |= {base for volume in volumes if (base := storages.base_of(volume.volid))}
-    for vmid in {one.vmid for one in volumes} if storages.options(storage).type == "zfspool" else ():
-        used |= await _replicas(host, vmid)
-    return [one for one in volumes if one.vmid and one.vmid not in busy and without_base(one.volid) not in used]
-
-
-async def _replicas(host: OperationContext, vmid: Vmid | None) -> set[str]:
-    """Return the volumes of this node's replica of a guest."""
-    replica = parse_replica((await load(host.store, replica_path(host.node(), vmid)))[0]) if vmid else None
-    return set(map(without_base, replica.volumes)) if replica else set()
+    candidates = [one for one in volumes if one.vmid and one.vmid not in busy and without_base(one.volid) not in used]
+    return [one for one in candidates if not await storages.users(one.volid, needs_quorum=False)]
 
 
 async def owner_of(host: OperationContext, volid: Volid) -> NodeName | None:
@@ -135,5 +130,4 @@ def uses_here(host: OperationContext, storages: Storages, files: Sequence[GuestF
 
 async def _remove(handle: TaskHandle, storages: Storages, volid: Volid) -> None:
     handle.commit()
-    await storages.free(volid)
-    handle.log(f"removed {volid}")
+    await storages.free(volid, to_trash=True)

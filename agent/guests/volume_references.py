@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
 from agent.storage.naming import without_base
+from agent.storage.users import Reference, format_names
 from kvorum.config import parse_properties
 from kvorum.config.guest import default_key
 from kvorum.errors import ConfigError
@@ -19,7 +20,11 @@ from .inventory import GuestFile, GuestKind
 
 # Non-disk keys that reference volumes: snapshot memory state, hook scripts and cloud-init snippets.
 _OTHER_KEYS = frozenset({"vmstate", "hookscript", "cicustom"})
-NAMED_MAX = 5
+# Keys whose value is passed on to QEMU or LXC and may contain host paths.
+_RAW_KEYS = frozenset({"args", "lxc.mount.entry"})
+_HOST_PATH = re.compile(r"(?<=[\s=:])/[^\s,]+")
+# The lookahead also finds the ID in `scsi0:local:NAME`.
+_VOLID = re.compile(r"(?<![\w.-])(?=([\w.-]+:[^\s,]+))")
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,24 +52,34 @@ def uses_of_volume(files: Iterable[GuestFile], volid: Volid) -> list[VolumeUse]:
 
 
 def format_uses(uses: Iterable[VolumeUse]) -> str:
-    """Format the first few references: `100 (scsi0), 101 (rootfs) and 3 more`."""
-    names = list(dict.fromkeys(map(str, uses)))
-    more = len(names) - NAMED_MAX
-    return ", ".join(names[:NAMED_MAX]) + (f" and {more} more" if more > 0 else "")
+    return format_names(uses)
+
+
+def references(file: GuestFile, name: str) -> Iterator[Reference]:
+    """Yield the guest's entries that contain `name`, and those that are host paths, which may be links to it."""
+    if name in file.text or _HOST_PATH.search(file.text):
+        yield from (one for one in _entries(file) if name in one.volume or one.volume.startswith("/"))
 
 
 def _uses(file: GuestFile, wanted: str) -> Iterator[VolumeUse]:
-    if wanted not in file.text:
-        return
+    if wanted in file.text:
+        yield from (VolumeUse(file.vmid, one.key, Volid(one.volume), file) for one in _entries(file))
+
+
+def _entries(file: GuestFile) -> list[Reference]:
     try:
         file.require_valid()
-        config = file.config
-        blocks: list[Mapping[str, str]] = [config, *config.sections]
-        found = [(key, volume) for block in blocks for key, value in block.items() for volume in _volumes(key, value)]
+        blocks: list[tuple[str, Mapping[str, str]]] = [("", file.config)]
+        blocks += [(section.name, section) for section in file.config.sections]
+        return [
+            Reference(file.vmid, file.node, key, volume, section)
+            for section, block in blocks
+            for key, value in block.items()
+            for volume in _volumes(key, value)
+        ]
     except ConfigError:
-        found = [("", volume) for volume in re.findall(rf"(?<![\w.-]){re.escape(wanted)}[^\s,]*", file.text)]
-    for key, volume in found:
-        yield VolumeUse(file.vmid, key, Volid(volume), file)
+        found = (*_VOLID.findall(file.text), *_HOST_PATH.findall(file.text))
+        return [Reference(file.vmid, file.node, "", volume) for volume in found]
 
 
 def _volumes(key: str, value: str) -> list[str]:
@@ -73,4 +88,4 @@ def _volumes(key: str, value: str) -> list[str]:
         return [parse_properties(value, default_key=name, field=key).get(name, "")]
     if key in _OTHER_KEYS:
         return list(parse_properties(value, default_key="volume", field=key).values())
-    return []
+    return _HOST_PATH.findall(f" {value}") if key in _RAW_KEYS else []

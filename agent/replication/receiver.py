@@ -10,12 +10,11 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from agent.guests.inventory import GuestFile
-from agent.guests.volume_access import uses_here
-from agent.guests.volume_references import format_uses
 from agent.host.pipeline import Stage, run_pipeline
 from agent.hypervisors.driver import RunState
 from agent.notifications.matching import Notification
 from agent.storage.naming import without_base
+from agent.storage.users import format_names
 from ha.replicas import Replica
 from kvorum.config.replication import guest_of
 from kvorum.errors import KvorumError, NotFound, Refused
@@ -72,12 +71,12 @@ async def _check(context: ReplicationContext, source: NodeName, offer: Offer) ->
         context.require_arrival(offer.migration_id, vmid)
     if state is not (RunState.paused if offer.migration_id else RunState.stopped):
         raise Refused(f"guest {vmid} is {state} on {host.node()}", remedy="check that node for a leftover copy")
-    storages, files = await host.storages(), await host.inventory.all()
+    storages = await host.storages()
     for one in offer.volumes:
         if (await ZfsVolume.of(storages, one.volid)).driver.parse(one.volid.partition(":")[2]).vmid != vmid:
             raise Refused(f"{one.volid} does not belong to guest {vmid}")
-        if uses := uses_here(host, storages, files, one.volid):
-            raise Refused(f"{one.volid} on {host.node()} is used by guest {format_uses(uses)}", remedy="detach it")
+        if uses := (await storages.users(one.volid, needs_quorum=False)).guests:
+            raise Refused(f"{one.volid} on {host.node()} is used by guest {format_names(uses)}", remedy="detach it")
     return file
 
 
@@ -109,7 +108,7 @@ class _Session:
     async def run(self) -> None:
         host, vmid = self.context.host, self.file.vmid
         record = await load_replica(host, host.node(), vmid)
-        from_owner = record.volumes if record is not None and record.generation == self.offer.generation else ()
+        from_owner = (*record.volumes, *record.freed) if record and record.generation == self.offer.generation else ()
         steps = [await self._plan(one, from_owner) for one in self.offer.volumes if one.snapshots]
         self.respond(Bases({step.offered.volid: step.plan.base for step in steps}))
         state = self.context.replicas.states.get(str(vmid), ReplicaState())
@@ -195,7 +194,10 @@ class _Session:
         if await job_to(host, self.file, host.node()) is None:
             raise Refused(f"job {self.offer.job_id} was deleted during the run")
         volumes = tuple(sorted(one.volid for one in self.offer.volumes))
-        await save_replica(host, host.node(), vmid, Replica(volumes=volumes, generation=self.offer.generation))
+        # The owner may have freed a volume during the run.
+        text = (await host.inventory.at(self.file.path)).text
+        replica = Replica(volumes=volumes, generation=self.offer.generation)
+        await save_replica(host, host.node(), vmid, replica.without([one for one in volumes if one not in text]))
         if self.offer.migration_id:
             self.context.complete_arrival(self.offer.migration_id)
 
@@ -203,14 +205,10 @@ class _Session:
         """Free what the new replica replaces. A VM is paused during a live migration, so the next run does it then."""
         if self.offer.migration_id:
             return
-        host, storages = self.context.host, await self.context.host.storages()
+        storages = await self.context.host.storages()
         for volid in dropped:
             dataset = await (await ZfsVolume.of(storages, volid)).read()
-            if (
-                dataset
-                and not dataset.written
-                and not uses_here(host, storages, await host.inventory.all(), Volid(volid))
-            ):
+            if dataset and not dataset.written and not await storages.users(Volid(volid)):
                 self.obsolete.append(Volid(volid))
         for step in steps:
             if (dataset := await step.volume.read()) is not None:

@@ -5,12 +5,10 @@ from contextlib import suppress
 
 from agent.guests.context import OperationContext
 from agent.guests.inventory import GuestFile
-from agent.guests.volume_access import uses_of
 from agent.tasks import TaskHandle
 from kvorum.config.replication import FULL, LOCAL, Job, following, marked, valid_jobs
 from kvorum.config.sections import SectionConfig
 from kvorum.errors import NotFound
-from kvorum.ids import Volid
 
 from .context import ReplicationContext
 from .datasets import volumes_named_after
@@ -59,7 +57,7 @@ async def remove_step(context: ReplicationContext, job: Job) -> None:
             names = [one.name for one in dataset.snapshots if job_of(one.name) == job.id] if dataset else []
             if not dataset or not names:
                 continue
-            if is_target and not (volume.is_set_aside or dataset.written or await _is_needed(host, volume.volid)):
+            if is_target and not (volume.is_set_aside or dataset.written or await storages.users(volume.volid)):
                 await storages.free(volume.volid)
                 log.info("job %s: removed the replica %s", job.id, volume.volid)
             else:
@@ -70,11 +68,6 @@ async def remove_step(context: ReplicationContext, job: Job) -> None:
             return marked(config, job.id, "" if is_finished else LOCAL) if job in valid_jobs(config) else config
 
         await change_config(host, change, f"remove replication job {job.id}")
-
-
-async def _is_needed(host: OperationContext, volid: Volid) -> bool:
-    storages = await host.storages()
-    return bool(await uses_of(host, storages, volid) or await storages.clones_of(volid))
 
 
 async def _owner(host: OperationContext, job: Job) -> str | None:

@@ -23,6 +23,7 @@ from agent.guests.power import END_LATE_START, FINISH_REBOOT, finish_reboot, res
 from agent.guests.reservation import REMOVE_CONFIG, remove_reserved
 from agent.guests.volume_access import free_if_unreferenced
 from agent.guests.volume_allocation import FREE_VOLUME
+from agent.guests.volume_users import ClusterGuests
 from agent.hypervisors.capabilities import NicHook
 from agent.hypervisors.driver import Guest
 from agent.hypervisors.kvm.domain_xml import KvmHost as DomainHost
@@ -92,12 +93,12 @@ class GuestRuntime:
         self.vms = VmDriver(context)
         self.containers = LxcDriver(log_directory=context.paths.log)
         self._nic_hooks = self.containers.nic_hook = NicHooks()
-        self.storages = StorageLoader(
-            context.store, context.paths.clusterfs_socket, lambda: context.require_identity().node_name
-        ).load
+        store = AuthoredStore(context.store)
+        guests = ClusterGuests(store, lambda: context.require_identity().node_name)
+        self.storages = StorageLoader(context.store, context.paths.clusterfs_socket, guests.node, guests).load
         self.host = OperationContext(
-            node=lambda: context.require_identity().node_name,
-            store=AuthoredStore(context.store),
+            node=guests.node,
+            store=store,
             inventory=Inventory(CachedStore(context.store, ChangeCounterReader(context.paths.clusterfs_mark))),
             drivers={GuestKind.vm: self.vms, GuestKind.container: self.containers},
             storages=self.storages,

@@ -5,6 +5,7 @@ from agent.guests.disk_config import is_owned
 from agent.guests.inventory import GuestFile
 from agent.guests.pending import free_dropped_drives
 from agent.guests.unused import own_disks, track_unused
+from agent.guests.volume_access import free_or_warn
 from agent.hypervisors.capabilities import LiveSnapshots
 from agent.hypervisors.driver import RunState
 from agent.tasks import TaskHandle
@@ -26,16 +27,25 @@ async def delete_snapshot(
             file = await host.own_unlocked(vmid, handle)
         file.require_valid()
         config = snapshots.marked(file.config, name, "delete")
+        if not force:
+            await _check_volumes(host, file, name)
         handle.commit()
         file = await host.rewrite(file, config, reason=f"delete snapshot {name}")
         await remove_snapshot(host, handle, file, name, force=force)
+
+
+async def _check_volumes(host: OperationContext, file: GuestFile, name: str) -> None:
+    storages, is_running = await host.storages(), (await host.observe(file)).state is not RunState.stopped
+    attached = snapshot_volumes(file.config, file.kind).values()
+    for volid in snapshot_volumes(snapshots.find_snapshot(file.config, name), file.kind).values():
+        await storages.check_delete_snapshot(volid, name, in_use=is_running and volid in attached)
 
 
 async def remove_snapshot(
     host: OperationContext, handle: TaskHandle, file: GuestFile, name: str, *, force: bool = False
 ) -> None:
     """Remove the data and then the section of a snapshot that is marked as unfinished. Safe to repeat."""
-    section, storages = snapshots.find_snapshot(file.config, name), await host.storages()
+    section = snapshots.find_snapshot(file.config, name)
     volumes, failures = snapshot_volumes(section, file.kind), []
     # The current config refers to the RAM between a rollback and the next start, which then frees it.
     if (ram := Volid(section.get("vmstate", ""))) != file.config.get("vmstate") and is_owned(ram, file.vmid):
@@ -43,7 +53,10 @@ async def remove_snapshot(
     for done, (key, volid) in enumerate(volumes.items()):
         handle.progress(done / len(volumes), f"remove snapshot {name} of {key}")
         try:
-            await (storages.free(volid) if key == "vmstate" else _delete_from_disk(host, file, volid, name))
+            if key == "vmstate":
+                await free_or_warn(host, handle, volid, by=file.vmid)
+            else:
+                await _delete_from_disk(host, file, volid, name)
         except KvorumError as error:
             failures.append(f"{key}: {error.message}")
     if failures and not force:

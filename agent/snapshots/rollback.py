@@ -9,13 +9,11 @@ from agent.guests.pending import free_dropped_drives
 from agent.guests.power import start_now, stop_now
 from agent.guests.preflight import local_obstacles
 from agent.guests.unused import track_unused
-from agent.guests.volume_access import free_if_unreferenced, uses_of
-from agent.guests.volume_references import format_uses
+from agent.guests.volume_access import free_if_unreferenced
 from agent.hypervisors.driver import RunState
 from agent.tasks import TaskHandle
 from agent.tasks.queue import TASK_QUEUE_TIMEOUT_S
 from kvorum.config import GuestConfig, snapshots
-from kvorum.errors import Refused
 from kvorum.ids import Vmid, Volid
 from kvorum.preflight import require_none
 
@@ -31,9 +29,7 @@ async def check_rollback(host: OperationContext, vmid: Vmid, name: str, *, start
     section, storages = snapshots.require_complete(file.config, name), await host.storages()
     volumes = snapshot_volumes(section, file.kind).values()
     for volid in volumes:
-        await storages.check_rollback(volid, name)
-        if others := [use for use in await uses_of(host, storages, volid) if use.vmid != vmid]:
-            raise Refused(f"{volid} is also used by guest {format_uses(others)}", remedy="detach it there first")
+        await storages.check_rollback(volid, name, by=vmid)
     await require_space(storages, [volid for volid in volumes if storages.snapshot_method(volid) == "copy"], {})
     if start or "vmstate" in section:
         restored = replace(file, text=snapshots.rolled_back(file.config, name).render())
@@ -62,7 +58,7 @@ async def finish_rollback(host: OperationContext, handle: TaskHandle, file: Gues
     volumes = snapshot_volumes(snapshots.find_snapshot(file.config, name), file.kind)
     for done, (key, volid) in enumerate(volumes.items()):
         handle.progress(done / len(volumes), f"roll back {key}")
-        await storages.rollback_snapshot(volid, name)
+        await storages.rollback_snapshot(volid, name, by=file.vmid)
 
     def edit(config: GuestConfig) -> GuestConfig:
         config = track_unused(file, snapshots.rolled_back(config, name))

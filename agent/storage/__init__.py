@@ -1,7 +1,7 @@
 """Volume management for the storages in storage.cfg: VM disks, container file systems, templates and images.
 
 This package creates, lists, inspects and deletes volumes. It keeps no index of its own and parses only image headers.
-Callers decide which guest may use a volume.
+Callers decide which guest may use a volume; `Storages` refuses to change one that anything else uses.
 """
 
 from agent.storage.driver import SnapshotMethod, Status, VolumeInfo

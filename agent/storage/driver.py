@@ -74,6 +74,8 @@ class SnapshotMethod(StrEnum):
     native = "native"
     # A reflink or full copy, during which the guest must not write.
     copy = "copy"
+    # Existing snapshots are separate images below the volume. New ones cannot be taken.
+    chain = "chain"
 
 
 class StagedUpload(Protocol):
@@ -145,6 +147,14 @@ class StorageDriver(ABC):
         """Return False if this storage is set up without the zeroing that `StorageType.is_zeroed` promises."""
         return True
 
+    async def dependents(self, name: str) -> Sequence[str]:
+        """Return the volumes that would be damaged by deleting or changing this one: linked clones and overlays."""
+        return await self.clones_of(name) if isinstance(self, Clones) and self.parse(name).is_base else ()
+
+    async def has_same_data(self, other: "StorageDriver") -> bool:
+        """Return False if a storage whose volumes have the same local paths is in fact on another server."""
+        return True
+
     @abstractmethod
     async def describe(self, name: str) -> VolumeInfo: ...
 
@@ -213,6 +223,9 @@ class Snapshots(StorageDriver):
     @abstractmethod
     async def delete_snapshot(self, name: str, snapshot: str) -> None:
         """Delete a snapshot, or the remains of an interrupted one. Does nothing if there is neither."""
+
+    async def check_delete_snapshot(self, name: str, snapshot: str, *, in_use: bool) -> None:
+        """Raise Refused if the snapshot cannot be deleted now."""
 
     async def check_rollback(self, name: str, snapshot: str) -> None:
         """Raise Refused if the volume cannot return to this existing snapshot."""

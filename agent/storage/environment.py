@@ -10,6 +10,8 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from .users import Guests, NoGuests
+
 _locks: weakref.WeakValueDictionary[Hashable, asyncio.Lock] = weakref.WeakValueDictionary()
 
 
@@ -22,6 +24,10 @@ async def _no_secret(_path: str) -> bytes | None:
     return None
 
 
+async def _discard_secret(_path: str, _content: bytes) -> None:
+    pass
+
+
 @dataclass(frozen=True, slots=True)
 class Environment:
     """The defaults suit a single process without a cluster."""
@@ -29,6 +35,8 @@ class Environment:
     # Reads a file from the cluster store; returns None if it does not exist.
     read_secret: Callable[[str], Awaitable[bytes | None]] = _no_secret
     cluster_lock: Callable[[str], AbstractAsyncContextManager[object]] = local_lock
+    write_secret: Callable[[str, bytes], Awaitable[None]] = _discard_secret
+    guests: Guests = field(default_factory=NoGuests)
     run_directory: Path = Path("/run/kvorum-storage")
     # Volumes activated for a guest.
     held: set[str] = field(default_factory=set)

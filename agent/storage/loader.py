@@ -11,12 +11,15 @@ from kvorum.ids import NodeName
 
 from .environment import Environment
 from .manager import PATH, Storages
+from .users import Guests
 
 
 class StorageLoader:
-    def __init__(self, store: StoreClient, socket: Path, node: Callable[[], NodeName]) -> None:
+    def __init__(self, store: StoreClient, socket: Path, node: Callable[[], NodeName], guests: Guests) -> None:
         self._store, self._node = store, node
-        self.environment = Environment(read_secret=self._read, cluster_lock=partial(cluster_lock, socket))
+        self.environment = Environment(
+            read_secret=self._read, write_secret=self._write, cluster_lock=partial(cluster_lock, socket), guests=guests
+        )
         self._cached: tuple[tuple[bytes, NodeName], Storages] | None = None
 
     async def load(self) -> Storages:
@@ -31,3 +34,6 @@ class StorageLoader:
             return (await self._store.get(path)).content
         except NotFound:
             return None
+
+    async def _write(self, path: str, content: bytes) -> None:
+        await self._store.write(path, content, parents=True, reason="record storage state")

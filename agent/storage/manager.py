@@ -8,7 +8,10 @@ import contextlib
 import logging
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from dataclasses import replace
+from typing import TypeVar
 
+from agent.tasks import current_task
 from kvorum.errors import (
     AlreadyExists,
     CommandFailed,
@@ -38,6 +41,8 @@ from .driver import (
     VolumeInfo,
 )
 from .environment import local_lock
+from .file_storage import IO_TIMEOUT_S
+from .locations import Location
 from .naming import (
     GUEST_CONTENT,
     Content,
@@ -49,10 +54,12 @@ from .naming import (
     without_base,
 )
 from .sources import Source, local_path
+from .users import Users, VolumeInUse
 
 __all__ = ["PATH", "Storages", "parse_options"]
 
 log = logging.getLogger(__name__)
+T = TypeVar("T")
 
 # Receives a new volume's ID just before it is created, so that a task can record how to undo that.
 Announce = Callable[[Volid], None]
@@ -171,14 +178,71 @@ class Storages(Catalog):
             )
         return wanted
 
-    async def free(self, volid: Volid) -> None:
-        """Delete a volume and its snapshots, if it exists. Raises Refused if linked clones depend on it."""
+    async def users(self, volid: Volid, *, by: Vmid | None = None, needs_quorum: bool = True) -> Users:
+        """Return everything that uses a volume, except the config of guest `by`. Raises NoQuorum.
+
+        Every step that frees, renames, resizes or overwrites a volume calls this first. Without `needs_quorum`, the
+        answer comes from this node's replica of the store, which may be stale.
+        """
+        driver, volume = self._volume(volid)
+        if volume.content is Content.backup:
+            return Users()
+        async with _connected(driver):
+            dependents = tuple(Volid(without_base(driver.volid(one))) for one in await driver.dependents(volume.name))
+        own = without_base(volid).partition(":")[2]
+        location = await _in_thread(volid, lambda: Location(self.entries[driver.options.id], own))
+        storages = await _in_thread(volid, lambda: location.storages(self.entries))
+        is_shared = any(self.entries[one].options.is_shared for one in storages)
+        guests = self.environment.guests
+        found = await guests.references(own, is_shared=is_shared, needs_quorum=needs_quorum)
+        found = [one for one in found if one.vmid != by]
+        named = {without_base(one.volume) for one in found}
+        same = await _in_thread(volid, lambda: location.matching(one for one in named if one.startswith("/")))
+        for storage in storages:
+            other = self.entries[storage].driver
+            if f"{storage}:{own}" in named and other and (other is driver or await driver.has_same_data(other)):
+                same.add(f"{storage}:{own}")
+        replicas = await guests.replica_volumes(volume.vmid) if volume.vmid else ()
+        is_replica = any(f"{storage}:{own}" in map(without_base, replicas) for storage in storages)
+        references = tuple(one for one in found if without_base(one.volume) in same)
+        return Users(references, dependents, volume.vmid if is_replica else None)
+
+    async def require_unused(
+        self, volid: Volid, verb: str, *, by: Vmid | None = None, allow_clones: bool = False, needs_quorum: bool = True
+    ) -> None:
+        """Raise VolumeInUse, saying that the volume cannot be `verb`, if anything but guest `by` uses it."""
+        users = await self.users(volid, by=by, needs_quorum=needs_quorum)
+        if users := replace(users, dependents=()) if allow_clones else users:
+            raise VolumeInUse(volid, verb, users)
+
+    async def free(
+        self, volid: Volid, *, by: Vmid | None = None, to_trash: bool = False, needs_quorum: bool = True
+    ) -> None:
+        """Delete a volume and its snapshots, if it exists. Raises VolumeInUse if anything but guest `by` uses it."""
         driver, volume = self._volume(volid)
         async with self._base_lock(volid):
             await self.require_no_clones(volid)
+            if by:
+                await self.require_unused(volid, "deleted", by=by, needs_quorum=needs_quorum)
+            was_present = await self._may_exist(volid)
+            await self._withdraw_replicas(volid)
             async with _connected(driver):
                 await driver.free(volume.name)
         self.environment.held.discard(without_base(volid))
+        if was_present:
+            _report(f"freed {volid}")
+
+    async def _may_exist(self, volid: Volid) -> bool:
+        try:
+            return self.content(volid) is Content.backup or await self.exists(volid)
+        except (CommandFailed, InvalidInput, Refused, Unsupported):
+            # A damaged image can still be freed.
+            return True
+
+    async def _withdraw_replicas(self, volid: Volid) -> None:
+        driver, volume = self._volume(volid)
+        if volume.vmid and not driver.options.is_shared:
+            await self.environment.guests.withdraw_replicas(volume.vmid, volid)
 
     async def name_for(self, volid: Volid, vmid: Vmid) -> Volid:
         """Return an unused ID that makes a volume belong to guest `vmid`."""
@@ -187,16 +251,18 @@ class Storages(Catalog):
             name = driver.volume_name(vmid, await _free_label(driver, vmid), ImageFormat(volume.format))
         return driver.volid(f"{volume.base}/{name}" if volume.base else name)
 
-    async def rename(self, volid: Volid, new: Volid) -> None:
+    async def rename(self, volid: Volid, new: Volid, *, by: Vmid | None = None) -> None:
         """Rename a volume that is not in use and has no snapshots to an ID from `name_for`."""
         driver, volume = self.require_renamable(volid), self._volume(new)[1]
+        await self.require_unused(volid, "renamed", by=by)
+        await self._withdraw_replicas(volid)
         await self.deactivate(volid)
         async with _connected(driver), local_lock("allocation", driver.options.id, volume.vmid):
             if volume.vmid is None or volume.path.name in await driver.taken_names(volume.vmid):
                 raise AlreadyExists(f"volume {new} already exists", remedy="try again")
             await driver.rename(parse_volid(volid)[1], volume.name)
 
-    async def resize(self, volid: Volid, size_bytes: int, *, in_use: bool = False) -> int:
+    async def resize(self, volid: Volid, size_bytes: int, *, in_use: bool = False, by: Vmid | None = None) -> int:
         """Grow a volume and return its new size, which the storage may round up. Raises Refused if it would shrink.
 
         With `in_use`, the caller must then pass that size to the QEMU that has the volume open.
@@ -207,6 +273,7 @@ class Storages(Catalog):
             raise Refused(f"{volid} is a base volume and cannot change", remedy="resize a clone instead")
         if size_bytes < before:
             raise Refused(f"{volid} is {before} bytes and cannot shrink", remedy="specify a larger size")
+        await self.require_unused(volid, "resized", by=by)
         if size_bytes > before:
             async with _connected(driver):
                 await driver.resize(name, size_bytes, in_use=in_use)
@@ -243,22 +310,30 @@ class Storages(Catalog):
         async with _connected(driver):
             await driver.create_snapshot(name, snapshot)
 
+    async def check_delete_snapshot(self, volid: Volid, snapshot: str, *, in_use: bool) -> None:
+        """Raise Refused if the snapshot cannot be deleted now. `in_use` means that a guest has the volume open."""
+        if self.snapshot_method(volid) is not SnapshotMethod.none:
+            driver, name = self._snapshots(volid)
+            async with _connected(driver):
+                await driver.check_delete_snapshot(name, snapshot, in_use=in_use)
+
     async def delete_snapshot(self, volid: Volid, snapshot: str) -> None:
         """Delete a snapshot if it exists."""
         driver, name = self._snapshots(volid)
         async with _connected(driver):
             await driver.delete_snapshot(name, check_snapshot_name(snapshot))
 
-    async def check_rollback(self, volid: Volid, snapshot: str) -> None:
+    async def check_rollback(self, volid: Volid, snapshot: str, *, by: Vmid | None = None) -> None:
         """Raise NotFound or Refused if `rollback_snapshot` would."""
         driver, name = self._snapshots(volid)
         await self._require_snapshot(volid, snapshot)
         await driver.check_rollback(name, snapshot)
+        await self.require_unused(volid, "rolled back", by=by)
 
-    async def rollback_snapshot(self, volid: Volid, snapshot: str) -> None:
+    async def rollback_snapshot(self, volid: Volid, snapshot: str, *, by: Vmid | None = None) -> None:
         """Restore a snapshot of a volume that is not in use. Can be repeated after an interruption."""
         driver, name = self._snapshots(volid)
-        await self.check_rollback(volid, snapshot)
+        await self.check_rollback(volid, snapshot, by=by)
         async with _connected(driver):
             await driver.rollback_snapshot(name, snapshot)
 
@@ -279,7 +354,7 @@ class Storages(Catalog):
             raise unsupported(driver, f"snapshots of {volume.name}")
         return driver, volume.name
 
-    async def make_base(self, volid: Volid) -> Volid:
+    async def make_base(self, volid: Volid, *, by: Vmid | None = None) -> Volid:
         """Convert a volume to a read-only base, where supported, and return its ID. Can be repeated after a crash."""
         driver, volume = self._volume(volid)
         base = self.base_volid(volid)
@@ -291,6 +366,8 @@ class Storages(Catalog):
             raise AlreadyExists(f"volume {base} already exists", remedy="remove it first")
         elif snapshots := await self.list_snapshots(volid):
             raise Refused(f"{volid} has snapshots: {', '.join(snapshots)}", remedy="delete them first")
+        if by:
+            await self.require_unused(volid, "made a base volume", by=by)
         await self.deactivate(volid)
         async with _connected(driver):
             await driver.make_base(volume.name)
@@ -387,6 +464,17 @@ async def _connected(driver: StorageDriver) -> AsyncIterator[None]:
             raise
         remedy = error.remedy or "check that the storage is responding and not full"
         raise Timeout(f"{prefix}: {error.message}", remedy=remedy, details=error.details) from error
+
+
+async def _in_thread(volid: Volid, work: Callable[[], T]) -> T:
+    try:
+        return await asyncio.wait_for(asyncio.to_thread(work), IO_TIMEOUT_S)
+    except TimeoutError:
+        raise Timeout(f"cannot resolve the path of {volid}", remedy="check that its storage is responding") from None
+
+
+def _report(line: str) -> None:
+    (task.log if (task := current_task()) else log.info)(line)
 
 
 async def _free_label(driver: GuestVolumes, vmid: Vmid) -> str:

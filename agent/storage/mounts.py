@@ -16,6 +16,25 @@ class Mount:
     options: str = ""
 
 
+@dataclass(frozen=True, slots=True)
+class Origin:
+    target: Path
+    type: str
+    # The file system and the directory in it that is mounted. Equal for all mounts of the same directory.
+    origin: str
+
+
+def by_target() -> dict[Path, Origin]:
+    found = {}
+    for line in Path("/proc/self/mountinfo").read_text(errors="surrogateescape").split("\n")[:-1]:
+        device, root, target = map(_unescaped, line.split(" ")[2:5])
+        type_, source = line.partition(" - ")[2].split(" ")[:2]
+        # Each mount of an export can have a device number of its own.
+        system = _unescaped(source) if type_ in ("nfs", "nfs4", "cifs", "smb3") else device
+        found[Path(target)] = Origin(Path(target), type_, f"{system}/{root}")
+    return found
+
+
 def parse_table(text: str) -> list[Mount]:
     """Parse the fstab(5) format, which /proc/self/mounts also has."""
     rows = (line.split() for line in text.split("\n") if not line.lstrip().startswith("#"))

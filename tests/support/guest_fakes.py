@@ -2,16 +2,19 @@
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import SimpleNamespace
 
 from agent.guests.context import OperationContext
 from agent.guests.inventory import GuestKind, Inventory
+from agent.guests.volume_users import ClusterGuests
 from agent.hypervisors.driver import STOPPED, Guest, ObservedState, Permit, RunState
-from agent.storage import VolumeInfo
+from agent.storage import Storages, VolumeInfo
+from agent.storage.environment import Environment
 from agent.storage.naming import Content
 from agent.storage.sources import FileSource
+from agent.storage.users import Users
 from agent.tasks import UndoStep
 from ha.lease_state import LeaseState
 from kvorum.errors import AlreadyExists, NoQuorum, NotFound, Refused, StaleVersion, Timeout, Unreachable
@@ -179,6 +182,7 @@ class FakeStorages:
 
     def __init__(self, root: Path = Path("/nowhere")) -> None:
         self.root = root
+        self.environment = Environment()
         self.volumes: dict[str, int] = {}
         self.fail_at: str = ""
         # A storage that never responds.
@@ -266,7 +270,16 @@ class FakeStorages:
                 raise AlreadyExists(volid)
         raise AssertionError("too many volumes")
 
-    async def free(self, volid: Volid) -> None:
+    async def users(self, volid, *, by=None, needs_quorum=True):
+        name, is_shared = volid.partition(":")[2], self.is_shared(volid)
+        found = await self.environment.guests.references(name, is_shared=is_shared, needs_quorum=needs_quorum)
+        return Users(tuple(one for one in found if one.volume == volid and one.vmid != by))
+
+    require_unused = Storages.require_unused
+
+    async def free(self, volid, *, by=None, to_trash=False, needs_quorum=True):
+        if by:
+            await self.require_unused(volid, "deleted", by=by, needs_quorum=needs_quorum)
         self.volumes.pop(volid, None)
 
 
@@ -306,6 +319,12 @@ class FakeHandle:
             await callback()  # type: ignore[operator]
 
 
+def with_guests(storages, store, node="n1"):
+    """Make the storages consult the store's guests before they change a volume, as an agent's do."""
+    storages.environment = replace(storages.environment, guests=ClusterGuests(store, lambda: node))
+    return storages
+
+
 def fake_host(
     store: FakeStore,
     *,
@@ -315,7 +334,7 @@ def fake_host(
     lease: LeaseState | None = None,
 ) -> OperationContext:
     driver = driver or FakeDriver()
-    volumes = storages or FakeStorages()
+    volumes = with_guests(storages or FakeStorages(), store, node)
 
     async def all_storages() -> FakeStorages:
         return volumes

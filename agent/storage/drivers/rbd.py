@@ -11,7 +11,7 @@ from typing import Any
 
 from agent.host.commands import run
 from agent.storage.ceph import CephClient, client_options, split_address
-from agent.storage.driver import Clones, Renames, Snapshots, Status, StorageType, VolumeInfo
+from agent.storage.driver import Clones, Renames, Snapshots, Status, StorageDriver, StorageType, VolumeInfo
 from agent.storage.naming import owner_of_name
 from agent.storage.options import SHARING, Option, flag, identifier
 from agent.storage.sources import BlockSource, NetworkSource, Source
@@ -103,16 +103,23 @@ class RbdStorage(PoolStorage, Snapshots, Clones, Renames):
         # udev's link is the same on every node, but does not distinguish clusters with equal pool names.
         return source if await asyncio.to_thread(source.path.resolve) == path else BlockSource(path)
 
+    async def _cluster_id(self) -> str:
+        if not self._fsid:
+            await self.connect()
+            self._fsid = await self._run("ceph", "fsid")
+        return self._fsid
+
+    async def has_same_data(self, other: StorageDriver) -> bool:
+        return not isinstance(other, RbdStorage) or await self._cluster_id() == await other._cluster_id()
+
     async def _mapped(self) -> dict[tuple[str, str], str]:
         """Return this pool's kernel devices by image and snapshot."""
         rows = [row for row in await asyncio.to_thread(_kernel_devices) if row["pool"] == self._pool]
-        if rows and not self._fsid:
-            await self.connect()
-            self._fsid = await self._run("ceph", "fsid")
+        fsid = await self._cluster_id() if rows else ""
         return {
             (row["name"], row["current_snap"].removeprefix("-")): row["device"]
             for row in rows
-            if row["cluster_fsid"] == self._fsid
+            if row["cluster_fsid"] == fsid
         }
 
     async def deactivate(self, name: str, *, snapshot: str = "") -> None:

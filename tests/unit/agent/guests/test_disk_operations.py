@@ -33,7 +33,7 @@ VM, CT = Vmid(100), Vmid(101)
 class LiveDisks(FakeDriver):
     """Records block jobs. `fails` is `before` or `after` the switch to the mirror."""
 
-    begin_backup = NotImplemented
+    begin_backup = hold_backup_socket = NotImplemented
 
     def __init__(self) -> None:
         super().__init__()
@@ -127,7 +127,7 @@ async def test_a_containers_file_system_grows_with_its_image(world: World) -> No
     path = world.storages.path(Volid("slow:101/vm-101-disk-0.raw"))
     assert _filesystem_bytes(path) == 16 * MIB
     # Simulate a crash between the steps.
-    await world.storages.resize(Volid("slow:101/vm-101-disk-0.raw"), 32 * MIB)
+    await world.storages.resize(Volid("slow:101/vm-101-disk-0.raw"), 32 * MIB, by=CT)
     await resize_disk(host, handle, CT, "rootfs", size_bytes=32 * MIB)  # type: ignore[arg-type]
     assert _filesystem_bytes(path) == 32 * MIB
     with pytest.raises(Unsupported, match="directory"):
@@ -295,9 +295,9 @@ async def test_an_interrupted_reassign_leaves_one_valid_reference(world: World, 
     host, handle, rename = await world.make(), FakeHandle(), world.storages.rename
     world.store._put(OTHER, b"memory: 16\n", placed=True)
 
-    async def interrupted(old, new) -> None:
+    async def interrupted(old, new, by) -> None:
         if is_renamed:
-            await rename(old, new)
+            await rename(old, new, by=by)
         raise CommandFailed("connection lost")
 
     monkeypatch.setattr(world.storages, "rename", interrupted)

@@ -408,7 +408,7 @@ async def test_purge_frees_volumes_and_removes_ha_resource() -> None:
 async def test_delete_in_progress_cannot_be_cancelled(tmp_path: Path) -> None:
     storages, begun, gate = FakeStorages(), asyncio.Event(), asyncio.Event()
 
-    async def free(_: Volid) -> None:
+    async def free(_: Volid, **options) -> None:
         begun.set()
         await gate.wait()
 
