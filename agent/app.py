@@ -5,7 +5,7 @@ Arguments, signals and logging setup are in `agent.main`.
 
 import logging
 import pkgutil
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from importlib import import_module
 from types import ModuleType
 
@@ -25,6 +25,7 @@ from .context import AgentContext
 from .events.hub import EventHub
 from .events.watcher import EventWatcher
 from .host.paths import Paths
+from .hypervisors.kvm.accel import Accelerator
 from .membership import rename
 from .membership.core import MembershipContext, host_name
 from .membership.peers import Peers
@@ -41,8 +42,6 @@ log = logging.getLogger(__name__)
 # Short, so that auditing does not delay the request.
 INDEX_TIMEOUT_S = 1.0
 
-Probe = Callable[[], Awaitable[str]]
-
 
 def service_modules() -> list[ModuleType]:
     """Return the modules of `agent.services` that have a `register` function, in alphabetical order."""
@@ -51,7 +50,7 @@ def service_modules() -> list[ModuleType]:
 
 
 class Agent:
-    """The agent application. `probe` detects `kvm` or `tcg`, and runs in the background because it takes seconds."""
+    """The agent application. `accelerator` is probed in the background, because that takes seconds."""
 
     def __init__(
         self,
@@ -60,11 +59,10 @@ class Agent:
         port: int = AGENT_PORT,
         listen: Sequence[str] = (),
         name: Callable[[], str] = host_name,
-        probe: Probe | None = None,
+        accelerator: Accelerator | None = None,
         modules: Sequence[ModuleType] | None = None,
     ) -> None:
-        self._probe = probe
-        self._acceleration = ""
+        self._accelerator = accelerator or Accelerator("tcg")
         self._local: Listener | None = None
         self._front: Listener | None = None
         self.services = Services()
@@ -88,7 +86,7 @@ class Agent:
             background=self.background,
             paths=paths,
             port=port,
-            acceleration=lambda: self._acceleration,
+            acceleration=lambda: self._accelerator.current,
             host_name=name,
         )
         self.access = Authenticator(
@@ -105,7 +103,7 @@ class Agent:
             background=self.background,
             paths=paths,
             port=port,
-            acceleration=lambda: self._acceleration,
+            accelerator=self._accelerator,
         )
         self.registry = Registry(
             server=self.services, context=self.context, core=self.core, access=self.access, events=self.events
@@ -139,7 +137,7 @@ class Agent:
 
     @property
     def acceleration(self) -> str:
-        return self._acceleration
+        return self._accelerator.current
 
     async def start(self) -> None:
         """Start the listeners and background tasks.
@@ -165,8 +163,7 @@ class Agent:
         self.background.start("members", self.core.membership.run())
         self.background.start("name and address", rename.follow(self.core))
         self.background.start("events", EventWatcher(self.core, self.events).run())
-        if self._probe is not None:
-            self.background.start("acceleration", self._find_acceleration(self._probe))
+        self.background.start("acceleration", self._find_acceleration())
         if identity is None:
             log.info("this node is not in a cluster yet")
         else:
@@ -184,9 +181,8 @@ class Agent:
         await self.core.clusterfs.close()
         await self.context.store.close()
 
-    async def _find_acceleration(self, probe: Probe) -> None:
-        self._acceleration = await probe()
-        log.info("guests run on %s", self._acceleration)
+    async def _find_acceleration(self) -> None:
+        log.info("guests run on %s", await self._accelerator.detect())
 
 
 def _identity_or_none(paths: Paths) -> Identity | None:

@@ -15,6 +15,7 @@ from kvorum.node import (
 
 from .background import Background
 from .host.paths import Paths
+from .hypervisors.kvm.accel import Accelerator
 
 if TYPE_CHECKING:
     from agent.membership.peers import Peers
@@ -33,8 +34,7 @@ class AgentContext:
     background: Background
     paths: Paths = field(default_factory=Paths)
     port: int = AGENT_PORT
-    # Returns `kvm`, `tcg`, or "" until the probe finishes.
-    acceleration: Callable[[], str] = lambda: ""
+    accelerator: Accelerator = field(default_factory=lambda: Accelerator("tcg"))
 
     def require_identity(self) -> Identity:
         """Return the node's identity, or raise NotFound if it is not in a cluster."""

@@ -59,7 +59,7 @@ async def run(options: argparse.Namespace) -> None:
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stopping.set)
     paths = Paths()
-    agent = Agent(paths=paths, port=options.port, listen=options.listen, probe=lambda: accel.choose(options.accel))
+    agent = Agent(paths=paths, port=options.port, listen=options.listen, accelerator=accel.Accelerator(options.accel))
     tasks, known = agent.context.tasks, ClusterTasks(agent.context.store)
     agent.background.start("task list", known.tell(tasks))
     try:
@@ -82,7 +82,12 @@ def _parser() -> argparse.ArgumentParser:
         metavar="ADDRESS",
         help="listen on this address in addition to the node address and 127.0.0.1 (repeatable)",
     )
-    parser.add_argument("--accel", choices=("auto", "kvm", "tcg"), default="auto", help="VM accelerator")
+    parser.add_argument(
+        "--accel",
+        choices=("auto", "kvm", "tcg"),
+        default=os.environ.get("KVORUM_ACCEL", "auto"),
+        help="VM accelerator (default: $KVORUM_ACCEL, or auto)",
+    )
     parser.add_argument("--log-level", choices=("debug", "info", "warning", "error"), default="info")
     return parser
 

@@ -6,6 +6,7 @@ import uuid
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
+from agent.hypervisors.kvm.host_support import qemu_version
 from agent.hypervisors.lxc.rootfs import unpack_template
 from agent.hypervisors.lxc.setup.credentials import NO_LOGIN, RootLogin
 from agent.storage.sources import local_path
@@ -125,6 +126,9 @@ async def create_guest(
                     tarball, local_path(root), vmid=plan.vmid, login=plan.login, config=GuestConfig.of(plan.settings)
                 )
         config = GuestConfig.of({**plan.settings, **made})
+        if plan.kind is GuestKind.vm:
+            # `creation-qemu` selects Proxmox VE's disk identities.
+            config = config.set("meta", f"creation-qemu={await qemu_version()},{config['meta']}")
         if plan.kind is GuestKind.container and not is_enabled(config, "unprivileged"):
             handle.log("this container is privileged: its root user is root on the node; prefer unprivileged=1")
         # This commits the task: a failed start must not roll back the creation.

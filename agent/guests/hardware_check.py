@@ -31,6 +31,7 @@ async def hardware_obstacles(host: OperationContext, file: GuestFile) -> list[Ob
             if passthrough.requests(guest.config):
                 guest = replace(guest, devices=await passthrough.resolve(host.store, file.node, guest.config, {}))
             describe(guest, driver.host)
+            host_support.require_firmware(guest.config)
             if "-" in (machine := settings.machine(guest.config)):
                 host_support.resolve_machine(machine, await driver.machine_types())
         elif isinstance(driver, LxcDriver):

@@ -7,6 +7,7 @@ from dataclasses import replace
 from agent.hypervisors.driver import Guest, Permit, Volume
 from agent.storage import Storages
 from kvorum.errors import KvorumError
+from kvorum.ids import parse_volid
 
 from .context import needs_path, resolve, resolve_disk
 from .disk_config import Disk, is_owned, parse_disk, used_disks
@@ -56,4 +57,5 @@ async def deactivate_guest(file: GuestFile, storages: Storages) -> None:
 async def _activated(volume: Volume, kind: GuestKind, storages: Storages) -> Volume:
     if volume.volid is None:
         return volume
-    return replace(volume, source=await storages.activate(volume.volid, local=needs_path(volume.key, kind)))
+    source = await storages.activate(volume.volid, local=needs_path(volume.key, kind))
+    return replace(volume, source=source, storage_type=storages.type_of(parse_volid(volume.volid)[0]).name)

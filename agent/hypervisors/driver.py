@@ -52,6 +52,8 @@ class Volume:
     is_shared: bool = False
     # None for a host path.
     volid: Volid | None = None
+    # The type in storage.cfg, such as lvm. Set on activation; empty for a host path.
+    storage_type: str = ""
 
     @property
     def path(self) -> Path:

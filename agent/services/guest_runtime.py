@@ -12,7 +12,7 @@ import math
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
 from functools import partial
-from typing import Any, Literal
+from typing import Any
 
 from agent.context import AgentContext
 from agent.guests.context import OperationContext, resolve
@@ -26,6 +26,7 @@ from agent.guests.volume_allocation import FREE_VOLUME
 from agent.guests.volume_users import ClusterGuests
 from agent.hypervisors.capabilities import NicHook
 from agent.hypervisors.driver import Guest
+from agent.hypervisors.kvm.accel import FALLBACK_WARNING
 from agent.hypervisors.kvm.domain_xml import KvmHost as DomainHost
 from agent.hypervisors.kvm.driver import KvmDriver, LifecycleChange
 from agent.hypervisors.lxc.driver import LxcDriver
@@ -41,10 +42,11 @@ from agent.migration.target import TargetContext
 from agent.migration.target_recovery import recover_incoming, recover_orphans
 from agent.storage.loader import StorageLoader
 from agent.store.cache import CachedStore
-from agent.tasks import TaskHandle, undoing
+from agent.tasks import TaskHandle, undoing, warn
 from agent.tasks.runner import UndoHandler
 from clusterfs.change_counter import ChangeCounterReader
 from ha import lease_state
+from kvorum.config.properties import parse_bool
 from kvorum.errors import InvalidInput, KvorumError, NotFound, Refused, Unreachable
 from kvorum.ids import NodeName, NodeUid, Vmid, Volid
 from kvorum.upid import worker_type
@@ -63,25 +65,25 @@ class VmDriver(KvmDriver):
     """A KVM driver that is configured lazily, because the accelerator and cluster name are unknown at startup."""
 
     def __init__(self, context: AgentContext) -> None:
-        super().__init__(DomainHost(accel="tcg"))
         self._context = context
+        super().__init__(DomainHost(accel="tcg"))
+
+    @property
+    def host(self) -> DomainHost:
+        """Return the node's settings with the latest probe result, which a migration needs before any VM starts."""
+        return dataclasses.replace(self._host, accel="kvm" if self._context.accelerator.current == "kvm" else "tcg")
+
+    @host.setter
+    def host(self, host: DomainHost) -> None:
+        self._host = host
 
     async def _prepare_start(self, guest: Guest) -> str:
-        await self.learn()
-        return await super()._prepare_start(guest)
-
-    async def learn(self) -> None:
-        """Set the accelerator and cluster name. Raises NotFound if the node is not in a cluster."""
-        accel: Literal["kvm", "tcg"] = "kvm" if await self._acceleration() == "kvm" else "tcg"
-        self.host = dataclasses.replace(self.host, accel=accel, cluster=self._context.require_identity().cluster_name)
-
-    async def _acceleration(self) -> str:
-        """Wait up to 30 s for the accelerator probe, which boots a small VM, and return its result."""
-        for _ in range(300):
-            if found := self._context.acceleration():
-                return found
-            await asyncio.sleep(0.1)
-        return ""
+        await self._context.accelerator.detect()
+        self.host = dataclasses.replace(self.host, cluster=self._context.require_identity().cluster_name)
+        xml = await super()._prepare_start(guest)
+        if self._context.accelerator.is_fallback and parse_bool(guest.config.get("kvm", "1"), field="kvm"):
+            warn(FALLBACK_WARNING)
+        return xml
 
 
 class GuestRuntime:

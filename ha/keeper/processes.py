@@ -1,6 +1,6 @@
 """Finding, pausing and killing guest processes using only /proc and signals, because libvirt and liblxc can hang.
 
-A VM is a QEMU process with the argument `-uuid <uuid>` or `guest=kvorum-<vmid>`. A container is every process in the
+A VM is a process of libvirt with the argument `-uuid <uuid>` or `guest=kvorum-<vmid>`. A container is every process in the
 cgroup `kvorum-ct-<vmid>`, plus its monitor in `kvorum-lxc-<vmid>` (suffixed `-start` or `-end` during startup and
 teardown), which keeps its images mounted.
 
@@ -10,6 +10,7 @@ An exiting QEMU has no command line and is identified by its libvirt cgroup.
 
 import errno
 import os
+import pwd
 import re
 import signal
 from collections.abc import Iterable, Mapping
@@ -28,7 +29,21 @@ _MACHINE = re.compile(
     r"/(?:machine-)?qemu(?:-|\\x2d)[0-9]+(?:-|\\x2d)kvorum(?:-|\\x2d)([1-9][0-9]*)\.(?:scope|libvirt-qemu)(?:[/ ]|$)",
     re.MULTILINE,
 )
+# Only root can create or enter the cgroups directly below these.
+_LIBVIRT_CGROUP = re.compile(r"^[^:\n]*:[^:\n]*:/machine(?:\.slice/machine-|/)qemu(?:-|\\x2d)[0-9]", re.MULTILINE)
+# systemd lets each user create cgroups with any name below this one.
+_USER_CGROUP = re.compile(r"/user@([1-9][0-9]*)\.service/")
 _NAME = re.compile(rb"(?:^|,)guest=kvorum-([1-9][0-9]*)(?:,|$)")
+
+
+def _qemu_uids() -> frozenset[int]:
+    with suppress(KeyError):
+        return frozenset({0, os.getuid(), pwd.getpwnam("libvirt-qemu").pw_uid})
+    return frozenset({0, os.getuid()})
+
+
+# Resolved once, because a user lookup can hang.
+_QEMU_UIDS = _qemu_uids()
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,6 +90,32 @@ def match(cmdline: bytes, cgroup: str, guests: Mapping[str, GuardedGuest]) -> st
                 if guest.uuid and guest.uuid.lower() == uuid:
                     return guest.sid
     return ""
+
+
+def is_impostor(sid: str, status: str, cgroup: str) -> bool:
+    """Return whether a process that looks like a guest's was started by another user or in a container. Pure.
+
+    `status` and `cgroup` are its files in /proc. In doubt it is the guest's: a running guest must never seem stopped.
+    """
+    real_uid = re.search(r"^Uid:\s+([0-9]+)", status, re.MULTILINE)
+    if real_uid is None:
+        return False
+    if sid.startswith("ct:"):
+        user, container = _USER_CGROUP.search(cgroup), _CGROUP.search(cgroup)
+        return bool(user and container and user.start() < container.start() and user[1] == real_uid[1])
+    if _LIBVIRT_CGROUP.search(cgroup):
+        # This covers a `user` setting in libvirt's qemu.conf.
+        return False
+    is_in_container = re.search(r"^NSpid:\t[0-9]+\t[0-9]", status, re.MULTILINE) is not None
+    return is_in_container or int(real_uid[1]) not in _QEMU_UIDS
+
+
+def belongs_to(sid: str, pid: int, proc: Path = PROC) -> bool:
+    """Check the origin of a process whose command line or cgroup names the guest. True if it cannot be read."""
+    try:
+        return not is_impostor(sid, _read(f"{proc}/{pid}/status").decode(errors="replace"), _cgroup(pid, proc))
+    except OSError:
+        return True
 
 
 def command_line(pid: int, proc: Path = PROC) -> bytes:
@@ -136,7 +177,9 @@ def scan(guests: Iterable[GuardedGuest], proc: Path = PROC) -> list[GuestProcess
         try:
             cgroup = _cgroup(pid, proc)
             sid = match(command_line(pid, proc), cgroup, by_sid)
-            if sid and (stat := read_stat(pid, proc)) is not None and not is_gone(pid, stat[1], proc):
+            if not sid or not belongs_to(sid, pid, proc):
+                continue
+            if (stat := read_stat(pid, proc)) is not None and not is_gone(pid, stat[1], proc):
                 found.append(GuestProcess(pid, sid, stat[1], stat[0]))
         except _GONE_ERRORS:
             continue

@@ -14,6 +14,7 @@ from ha import lrm
 from ha.detached_thread import run_detached
 from ha.keeper.processes import GuardedGuest, GuestProcesses, IncompleteScan, scan
 from ha.lease_state import ORDER_KEY
+from kvorum.config.start_timeout import BASE_S, start_timeout_s
 from kvorum.errors import KvorumError, Refused, Timeout
 from kvorum.ids import guest_resource, node_resource, parse_sid
 from kvorum.node import AGENT_SOCKET
@@ -27,7 +28,7 @@ log = logging.getLogger(__name__)
 # Metadata that identifies HA as the caller on the agent's local socket.
 CALLER = (("kvorum-caller", "ha"),)
 CALL_S = 10.0
-START_S = 120.0
+START_S = BASE_S
 # Time allowed for a hard stop, in addition to the graceful shutdown timeout.
 STOP_S = 60.0
 MIGRATE_POLL_S = 600.0
@@ -110,7 +111,7 @@ class LrmExecutor:
         try:
             answer = await self._guests.StartGuest(request, timeout=CALL_S, metadata=order)
             try:
-                await self._wait(answer.task, START_S)
+                await self._wait_for_start(answer.task, request.name)
             except grpc.aio.AioRpcError:
                 await self._tasks.CancelTask(
                     task_pb2.CancelTaskRequest(upid=answer.task), timeout=CALL_S, metadata=CALLER
@@ -121,6 +122,18 @@ class LrmExecutor:
             await self.settle(sid)
             raise
         return answer.reboots
+
+    async def _wait_for_start(self, upid: str, name: str) -> None:
+        """Wait for a start task. The config is read only if the task is slow, so that a large VM gets its extra time."""
+        try:
+            await self._wait(upid, START_S)
+        except grpc.aio.AioRpcError as error:
+            if error.code() is not grpc.StatusCode.DEADLINE_EXCEEDED:
+                raise
+            answer = await self._guests.GetGuest(guest_pb2.GetGuestRequest(name=name), timeout=CALL_S, metadata=CALLER)
+            if (extra_s := start_timeout_s(answer.guest.config) - BASE_S) < 1:
+                raise
+            await self._wait(upid, extra_s)
 
     async def _look(self, sid: str) -> None:
         """Raise Refused if the guest is running here.

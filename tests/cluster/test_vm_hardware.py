@@ -2,6 +2,7 @@
 
 import io
 import itertools
+import re
 import socket
 import ssl
 import struct
@@ -181,6 +182,28 @@ def test_the_cloud_init_drive_follows_the_config(lab, client, start):
     user = yaml.safe_load(data.getvalue())
     assert (user["user"], user["password"][:3]) == ({"name": "second"}, "$6$")
     assert "$6$" not in client.vms.cloudinit(vmid)
+
+
+def test_media_change_while_the_firmware_resets_the_drive(lab, client, start):
+    shell(lab, "truncate -s 1M /run/a.iso /run/b.iso")
+    vmid = start(micro("local", ide2="none,media=cdrom", scsi1="none,media=cdrom"))
+    for medium in ("/run/a.iso", "none", "/run/b.iso") * 2:
+        shell(lab, f"virsh reset kvorum-{vmid}")
+        client.guests.update(vmid, dict.fromkeys(("ide2", "scsi1"), f"{medium},media=cdrom"))
+        drives = monitor(lab, vmid, "info block")
+        assert re.findall(r"/run/.\.iso", drives) == ([] if medium == "none" else [medium] * 2)
+        assert "tray open" not in drives
+
+
+def test_scsi_disks_have_the_ids_of_proxmox_ve_unless_the_vm_is_older(lab, client, start):
+    vmid = start(micro("local", scsihw="virtio-scsi-single"))
+    client.guests.update(vmid, {"scsi3": "local:0.01"})
+    assert sorted(re.findall(r'device_id = "(.*)"', monitor(lab, vmid, "info qtree"))) == ["drive-scsi0", "drive-scsi3"]
+    client.tasks.wait(client.guests.stop(vmid))
+    shell(lab, f"sed -i 's/creation-qemu=[0-9.]*,//' /etc/kvorum/nodes/n1/qemu-server/{vmid}.conf")
+    client.tasks.wait(client.guests.start(vmid))
+    found = sorted(re.findall(r'device_id = "(.*)"', monitor(lab, vmid, "info qtree")))
+    assert found == ["drive-scsi0-0-0-0", "drive-scsi3-0-0-0"]
 
 
 def test_a_full_storage_is_reported_and_fails_the_resume(lab, client, start):

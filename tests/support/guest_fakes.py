@@ -203,6 +203,9 @@ class FakeStorages:
     def locate(self, volid, *, local=False):
         return FileSource(self.path(volid))
 
+    def type_of(self, storage):
+        return SimpleNamespace(name="dir", is_zeroed=True)
+
     async def activate(self, volid, *, local=False):
         return self.locate(volid)
 

@@ -5,8 +5,10 @@ slower than emulation (shadow paging, paravirtual-only KVM). The probe therefore
 finish within a few seconds of CPU time. `domain_xml` applies the result to a guest's XML.
 """
 
+import asyncio
 import os
 import tempfile
+from functools import partial
 from pathlib import Path
 from typing import Literal, TypeAlias
 
@@ -24,6 +26,10 @@ CACHE = RUN / "accel.json"
 CPU_LIMIT_S = 3
 # Longer than the CPU limit, so that a probe starved of CPU on a busy host has time to finish.
 WALL_LIMIT_S = 15.0
+FALLBACK_WARNING = (
+    "KVM does not work on this node, so the VM is emulated and slow; "
+    "run 'kvorum doctor', or set kvm=0 on the VM to accept emulation"
+)
 
 #   7c00  66 b9 00 2d 31 01  mov  ecx, 20000000   busy loop to detect slow execution: 10 ms natively, 0.1 s under
 #   7c06  66 49              dec  ecx              TCG, 30 s where KVM emulates each instruction
@@ -46,18 +52,47 @@ class _CachedProbe(msgspec.Struct, frozen=True):
 
 
 async def choose(setting: str = "auto", *, cache: Path = CACHE, emulator: Path = EMULATOR) -> Accel:
-    """Return the accelerator to use. `auto` probes once per boot, kernel and emulator; `kvm` and `tcg` skip the probe."""
+    """Return the accelerator to use. `kvm` and `tcg` skip the probe.
+
+    With `auto`, a success is cached per boot, kernel and emulator. A failure may be transient, so it is not cached.
+    """
     if setting in ("kvm", "tcg"):
         return "kvm" if setting == "kvm" else "tcg"
     if setting != "auto":
         raise InvalidInput(f"invalid accelerator {setting!r}", field="accel", remedy="use auto, kvm or tcg")
     subject = _cache_key(emulator)
     known = _read(cache)
-    if known is not None and known.subject == subject:
+    if known is not None and known.subject == subject and known.accel == "kvm":
         return known.accel
     accel = await probe(emulator=emulator)
-    write_atomically(cache, msgspec.json.encode(_CachedProbe(accel, subject)))
+    if accel == "kvm":
+        write_atomically(cache, msgspec.json.encode(_CachedProbe(accel, subject)))
     return accel
+
+
+class Accelerator:
+    """A node's accelerator. While the node falls back to emulation, each `detect` probes again."""
+
+    def __init__(self, setting: str = "auto", *, cache: Path = CACHE, emulator: Path = EMULATOR) -> None:
+        self._setting = setting
+        self._choose = partial(choose, setting, cache=cache, emulator=emulator)
+        self._probe: asyncio.Future[Accel] | None = None
+        # Empty until the first probe finishes.
+        self.current = ""
+
+    @property
+    def is_fallback(self) -> bool:
+        """Return whether VMs are emulated although the administrator has not asked for that."""
+        return self.current == "tcg" and self._setting == "auto"
+
+    async def detect(self) -> Accel:
+        """Return the accelerator for a VM that starts now. Concurrent callers share one probe."""
+        if self.current == "kvm":
+            return "kvm"
+        if self._probe is None or self._probe.done():
+            self._probe = asyncio.ensure_future(self._choose())
+        self.current = found = await asyncio.shield(self._probe)
+        return found
 
 
 async def probe(*, emulator: Path = EMULATOR, device: Path = Path("/dev/kvm")) -> Accel:

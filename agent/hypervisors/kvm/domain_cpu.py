@@ -41,23 +41,39 @@ DERIVED_MODELS: dict[str, tuple[str, tuple[str, ...]]] = {
     "Skylake-Server-v5": ("Skylake-Server-noTSX-IBRS", ("xsaves",)),
 }
 # Hyper-V enlightenments by the first Windows version that uses them.
-_HYPERV = {6: ("relaxed", "vapic", "spinlocks", "vpindex", "runtime", "reset"), 7: ("synic", "stimer", "ipi")}
+_HYPERV = {6: ("vapic", "spinlocks", "vpindex", "runtime", "reset"), 7: ("relaxed", "synic", "stimer", "ipi")}
 # The enlightenments that `flags` can add, each with the one it depends on.
 _HYPERV_FLAGS = {"tlbflush": "vpindex", "evmcs": "vapic"}
 _PERIOD_US = 100_000
+_AMD_MODEL = re.compile(r"athlon|phenom|Opteron|EPYC")
+_GENERIC_MODEL = re.compile(r"(?:kvm|qemu)(?:32|64)|Dhyana|YongFeng")
 
 
-def cpu(value: str, *, accel: str, sockets: int, cores: int) -> Element:
+def cpu(
+    value: str,
+    *,
+    accel: str,
+    sockets: int,
+    cores: int,
+    ostype: str = "",
+    nested_flag: str = "svm",
+    has_own_vendor: bool = False,
+) -> Element:
     """Build the <cpu> element from a value such as `host`, `kvm64,flags=+aes;-pcid` or `x86-64-v2-AES`.
 
-    The default model is kvm64 under KVM and qemu64 under TCG.
+    The default model is kvm64 under KVM and qemu64 under TCG. `nested_flag` is the node's `vmx` or `svm`.
     """
     properties = parse_properties(value, default_key="cputype", field="cpu")
     model = properties.get("cputype", "kvm64" if accel == "kvm" else "qemu64")
     if not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9._-]*", model):
         raise ConfigError(f"invalid CPU type {model!r}", field="cpu")
+    # No such client CPU was made, and QEMU has dropped the model.
+    model = model.replace("Icelake-Client", "Icelake-Server")
     topology = element("topology", {"sockets": str(sockets), "dies": "1", "cores": str(cores), "threads": "1"})
-    flags = _flags(properties.get("flags", ""))
+    # TCG emulates only AMD's virtualisation extension.
+    nested_flag = nested_flag if accel == "kvm" else "svm"
+    policies = _default_policies(model, ostype) | _flags(properties.get("flags", ""), nested_flag)
+    flags = [element("feature", {"policy": policy, "name": name}) for name, policy in policies.items()]
     if model.startswith("custom-"):
         raise ConfigError("custom CPU models are not supported yet", field="cpu", remedy="use a model with flags=")
     if properties.get("phys-bits") == "host":
@@ -69,11 +85,24 @@ def cpu(value: str, *, accel: str, sockets: int, cores: int) -> Element:
         # Host passthrough requires KVM. The closest TCG equivalent is `maximum`.
         mode = "host-passthrough" if accel == "kvm" and model == "host" else "maximum"
         return element("cpu", {"mode": mode, "check": "none"}, topology, *flags)
-    model, features = DERIVED_MODELS.get(model, (model, ()))
-    levels = [element("feature", {"policy": "require", "name": name}) for name in features]
+    model = DERIVED_MODELS.get(model, (model, ()))[0]
     base = element("model", {"fallback": "allow"}, text=model)
-    attributes = {"mode": "custom", "match": "exact", "check": "none"}
-    return element("cpu", attributes, base, topology, *_merge_features(levels, flags))
+    if has_own_vendor and not _GENERIC_MODEL.match(model):
+        # KVM would show the node's vendor, whatever the model.
+        base.set("vendor_id", "AuthenticAMD" if _AMD_MODEL.match(model) else "GenuineIntel")
+    return element("cpu", {"mode": "custom", "match": "exact", "check": "none"}, base, topology, *flags)
+
+
+def _default_policies(model: str, ostype: str) -> dict[str, str]:
+    """Return the features that the model or the guest's operating system needs on or off."""
+    policies = dict.fromkeys(DERIVED_MODELS.get(model, (model, ()))[1], "require")
+    # Windows 8.1 and later do not boot without these.
+    policies |= dict.fromkeys({"kvm64": ("lahf_lm", "sep"), "kvm32": ("sep",)}.get(model, ()), "require")
+    if model.startswith("Opteron"):
+        policies["rdtscp"] = "disable"
+    if ostype == "solaris":
+        policies["x2apic"] = "disable"
+    return policies
 
 
 def missing_features(wanted: Element, live: Element) -> list[str]:
@@ -82,21 +111,21 @@ def missing_features(wanted: Element, live: Element) -> list[str]:
     return [str(name) for name in wanted.xpath("cpu/feature[@policy='require']/@name") if name in disabled]
 
 
-def _flags(text: str) -> list[Element]:
-    found = []
+def _flags(text: str, nested_flag: str) -> dict[str, str]:
+    found = {}
     for flag in filter(None, re.split(r"[; ]+", text)):
         if not re.fullmatch(r"[+-][A-Za-z0-9._-]+", flag):
             raise ConfigError(f"invalid CPU flag {flag!r}", field="cpu", remedy="write +FLAG or -FLAG")
         if flag[1:].startswith("hv-"):
             continue
-        found.append(element("feature", {"policy": "require" if flag[0] == "+" else "disable", "name": flag[1:]}))
+        found[nested_flag if flag[1:] == "nested-virt" else flag[1:]] = "require" if flag[0] == "+" else "disable"
     return found
 
 
-def _merge_features(levels: list[Element], flags: list[Element]) -> list[Element]:
-    """Merge level features with user flags, which take precedence. libvirt rejects duplicate features."""
-    written = {flag.get("name") for flag in flags}
-    return [level for level in levels if level.get("name") not in written] + flags
+def hyperv_version(config: Mapping[str, str]) -> int:
+    """Return the Windows version whose enlightenments the guest gets. Before 8, Windows hangs with them under UEFI."""
+    version = settings.windows_version(config)
+    return 0 if version < 8 and config.get("bios") == "ovmf" else version
 
 
 def hypervisor_features(config: Mapping[str, str], *, accel: str, notes: list[str]) -> list[Element]:
@@ -104,7 +133,7 @@ def hypervisor_features(config: Mapping[str, str], *, accel: str, notes: list[st
     options = parse_properties(config.get("cpu", ""), default_key="cputype", field="cpu")
     if options.get("phys-bits") == "host" and (accel, options.get("cputype")) != ("kvm", "host"):
         notes.append("cpu: phys-bits=host is ignored; it needs KVM and the CPU type host")
-    names = [name for since, group in _HYPERV.items() if settings.windows_version(config) >= since for name in group]
+    names = [name for since, group in _HYPERV.items() if hyperv_version(config) >= since for name in group]
     flags = re.findall(r"([+-])hv-([\w-]+)", options.get("flags", ""))
     for sign, name in flags:
         settings.choice(name, _HYPERV_FLAGS, field="cpu", name="Hyper-V flag")
@@ -121,7 +150,7 @@ def hypervisor_features(config: Mapping[str, str], *, accel: str, notes: list[st
         if not re.fullmatch(r"[A-Za-z0-9]{1,12}", options["hv-vendor-id"]):
             raise ConfigError("hv-vendor-id must be 1 to 12 letters or digits", field="cpu")
         hyperv.append(element("vendor_id", {"state": "on", "value": options["hv-vendor-id"]}))
-    found = [hyperv] if len(hyperv) else []
+    found = [element("pvspinlock", {"state": "on"}), *([hyperv] if len(hyperv) else [])]
     return found + ([element("kvm", {}, element("hidden", {"state": "on"}))] if is_hidden else [])
 
 

@@ -6,9 +6,10 @@ A disk's address depends on its key and not on other disks, so adding a disk nev
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
+from urllib.parse import unquote
 
 from agent.hypervisors.driver import Guest, Volume
-from agent.storage.sources import FileSource
+from agent.storage.sources import BlockSource, FileSource, NetworkSource
 from kvorum.config.guest import GuestConfig
 from kvorum.config.properties import parse_bool, parse_properties
 from kvorum.errors import ConfigError, Unsupported
@@ -56,6 +57,8 @@ class DiskSlot:
     address: dict[str, str]
     # Index and model of the disk's SCSI controller; None on other buses.
     scsi: tuple[int, str] | None = None
+    # The default serial number. libvirt also makes it the SCSI device ID, which names the disk in /dev/disk/by-id.
+    serial: str = ""
 
 
 def slots(config: GuestConfig, *, is_q35: bool) -> list[DiskSlot]:
@@ -68,7 +71,7 @@ def slots(config: GuestConfig, *, is_q35: bool) -> list[DiskSlot]:
         kind, number = match[1], int(match[2])
         if number >= _COUNT[kind]:
             raise ConfigError(f"{key}: index out of range (maximum: {kind}{_COUNT[kind] - 1})", field=key)
-        found.append(_slot(key, kind, number, hardware=config.get("scsihw", "lsi"), is_q35=is_q35))
+        found.append(_slot(config, kind, number, is_q35=is_q35))
     return found
 
 
@@ -77,12 +80,12 @@ def target_names(config: GuestConfig) -> dict[str, str]:
     return {slot.key: slot.target for slot in slots(config, is_q35="q35" in config.get("machine", ""))}
 
 
-def disks(guest: Guest, *, is_q35: bool, order: Sequence[str], notes: list[str]) -> list[Element]:
+def disks(guest: Guest, *, is_q35: bool, order: Sequence[str], has_io_uring: bool, notes: list[str]) -> list[Element]:
     """Build the XML elements for the guest's disks and their SCSI controllers."""
     volumes = {volume.key: volume for volume in guest.volumes}
     found, controllers = [], {}
     for slot in slots(guest.config, is_q35=is_q35):
-        disk = _disk(slot, guest.config[slot.key], volumes.get(slot.key))
+        disk = _disk(slot, guest.config[slot.key], volumes.get(slot.key), has_io_uring=has_io_uring)
         if slot.key in order:
             disk.append(element("boot", {"order": str(order.index(slot.key) + 1)}))
         found.append(disk)
@@ -129,7 +132,8 @@ def _iothread(config: GuestConfig, slot: DiskSlot, notes: list[str]) -> dict[str
     return {}
 
 
-def _slot(key: str, kind: str, number: int, *, hardware: str, is_q35: bool) -> DiskSlot:
+def _slot(config: GuestConfig, kind: str, number: int, *, is_q35: bool) -> DiskSlot:
+    key, hardware, is_pve = f"{kind}{number}", config.get("scsihw", "lsi"), settings.has_pve_identities(config)
     match kind:
         case "virtio":
             return DiskSlot(key, "virtio", f"vd{_letters(number)}", {})
@@ -137,7 +141,9 @@ def _slot(key: str, kind: str, number: int, *, hardware: str, is_q35: bool) -> D
             return DiskSlot(key, "ide", f"hd{_letters(number)}", _drive(0, number // 2, number % 2))
         case "ide":
             # q35 has no IDE controller, so IDE keys map to ports of its built-in six-port AHCI controller.
-            return DiskSlot(key, "sata", f"sd{_letters(40 + number)}", _drive(0, 0, number))
+            # QEMU derives the serial number from the port.
+            port = (0, 2, 1, 3)[number] if is_pve else number
+            return DiskSlot(key, "sata", f"sd{_letters(40 + number)}", _drive(0, 0, port))
         case "sata":
             return DiskSlot(key, "sata", f"sd{_letters(31 + number)}", _drive(1 if is_q35 else 0, 0, number))
     if hardware not in _SCSI_MODELS:
@@ -145,9 +151,13 @@ def _slot(key: str, kind: str, number: int, *, hardware: str, is_q35: bool) -> D
     # As in Proxmox VE: seven disks per LSI controller, one per virtio-scsi-single controller.
     per_controller = {"lsi": 7, "lsi53c810": 7, "virtio-scsi-single": 1}.get(hardware, 31)
     index, unit = divmod(number, per_controller)
+    if is_pve and hardware == "virtio-scsi-single":
+        unit = number
     # pvscsi has one LUN per target.
     address = _drive(index, 0, 0) | {"target": str(unit)} if hardware == "pvscsi" else _drive(index, 0, unit)
-    return DiskSlot(key, "scsi", f"sd{_letters(number)}", address, (index, _SCSI_MODELS[hardware]))
+    return DiskSlot(
+        key, "scsi", f"sd{_letters(number)}", address, (index, _SCSI_MODELS[hardware]), f"drive-{key}" if is_pve else ""
+    )
 
 
 def _drive(controller: int, bus: int, unit: int) -> dict[str, str]:
@@ -164,7 +174,7 @@ def _letters(number: int) -> str:
     return text
 
 
-def _disk(slot: DiskSlot, value: str, volume: Volume | None) -> Element:
+def _disk(slot: DiskSlot, value: str, volume: Volume | None, *, has_io_uring: bool) -> Element:
     options = parse_properties(value, default_key="file", field=slot.key)
     is_cdrom = options.get("media") == "cdrom"
     is_empty = options.get("file", "none") == "none"
@@ -181,7 +191,7 @@ def _disk(slot: DiskSlot, value: str, volume: Volume | None) -> Element:
     disk = element(
         "disk", {"type": disk_type(volume.source) if volume else "file", "device": "cdrom" if is_cdrom else "disk"}
     )
-    disk.append(element("driver", _driver(slot, options, volume)))
+    disk.append(element("driver", _driver(slot, options, volume, has_io_uring=has_io_uring)))
     if volume is not None and not is_empty:
         disk.append(source_element(volume))
     disk.append(_target(slot, options, is_cdrom=is_cdrom))
@@ -196,14 +206,16 @@ def _disk(slot: DiskSlot, value: str, volume: Volume | None) -> Element:
         if slot.bus == "virtio" or not re.fullmatch(r"0x[0-9a-fA-F]{16}", options["wwn"]):
             raise ConfigError(f"{slot.key}: wwn needs 0x and 16 hex digits, on a bus other than virtio", field=slot.key)
         disk.append(element("wwn", text=options["wwn"]))
-    if "serial" in options:
-        disk.append(element("serial", text=options["serial"]))
+    if serial := unquote(options.get("serial", slot.serial)):
+        if not re.fullmatch(r"[A-Za-z0-9_.+ -]+", serial):
+            raise ConfigError(f"{slot.key}: serial may contain only letters, digits, spaces and _.+-", field=slot.key)
+        disk.append(element("serial", text=serial))
     if slot.address:
         disk.append(element("address", slot.address))
     return disk
 
 
-def _driver(slot: DiskSlot, options: dict[str, str], volume: Volume | None) -> dict[str, str]:
+def _driver(slot: DiskSlot, options: dict[str, str], volume: Volume | None, *, has_io_uring: bool) -> dict[str, str]:
     """Return the attributes of a disk's <driver> element.
 
     The host page cache is off by default, because writes acknowledged to the guest must be visible to other nodes.
@@ -219,17 +231,28 @@ def _driver(slot: DiskSlot, options: dict[str, str], volume: Volume | None) -> d
     driver = {"name": "qemu", "type": kind, "cache": cache}
     if options.get("discard") == "on":
         driver["discard"] = "unmap"
-    if parse_bool(options.get("detect_zeroes", "0"), field=slot.key):
+    is_cdrom = options.get("media") == "cdrom"
+    if parse_bool(options.get("detect_zeroes", "0" if is_cdrom else "1"), field=slot.key):
         driver["detect_zeroes"] = "unmap" if options.get("discard") == "on" else "on"
     if "aio" in options:
         if options["aio"] not in ("native", "threads", "io_uring"):
             raise ConfigError(f"{slot.key}: invalid aio mode {options['aio']!r}", field=slot.key)
         driver["io"] = options["aio"]
+    elif volume is not None and not is_cdrom and not isinstance(volume.source, NetworkSource):
+        driver["io"] = _default_aio(volume, is_direct=cache in ("none", "directsync"), has_io_uring=has_io_uring)
     for option, name in (("werror", "error_policy"), ("rerror", "rerror_policy")):
         if option in options:
             choices = [policy for policy in _ERROR_POLICIES if (option, policy) != ("rerror", "enospc")]
             driver[name] = _ERROR_POLICIES[settings.choice(options[option], choices, field=slot.key, name=option)]
     return driver
+
+
+def _default_aio(volume: Volume, *, is_direct: bool, has_io_uring: bool) -> str:
+    """Choose io_uring, except where it is known to hang: on thick LVM, on CIFS, and on kernel RBD with a host cache."""
+    is_cached_rbd = volume.storage_type == "rbd" and isinstance(volume.source, BlockSource) and not is_direct
+    if has_io_uring and volume.storage_type not in ("lvm", "cifs") and not is_cached_rbd:
+        return "io_uring"
+    return "native" if is_direct else "threads"
 
 
 def _target(slot: DiskSlot, options: dict[str, str], *, is_cdrom: bool) -> Element:

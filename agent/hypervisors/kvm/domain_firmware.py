@@ -3,6 +3,7 @@
 Both keep their state in raw guest volumes, so that it follows the guest like its disks.
 """
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -42,6 +43,16 @@ def ovmf(config: Mapping[str, str]) -> Ovmf:
     code = "OVMF_CODE_4M.secboot.fd" if has_smm else "OVMF_CODE_4M.fd"
     template = "OVMF_VARS_4M.ms.fd" if _has_keys(config) else "OVMF_VARS_4M.fd"
     return Ovmf(_OVMF / code, _OVMF / template, 528 * 1024, has_smm)
+
+
+def old_firmware_problem(config: Mapping[str, str]) -> str:
+    """Explain the conversion of a VM that needs the 2 MB firmware. Empty for any other VM."""
+    if config.get("bios") != "ovmf" or EFI_DISK not in config or re.search(r"efitype=\W*4m", config[EFI_DISK]):
+        return ""
+    return (
+        f"{EFI_DISK} needs the 2 MB UEFI firmware, which the ovmf package lacks from Debian 13 on. Replace the disk "
+        f"with 'kvorum vm set VMID {EFI_DISK}=STORAGE:1,efitype=4m'; this resets the UEFI settings and boot entries"
+    )
 
 
 def is_uefi(config: Mapping[str, str]) -> bool:

@@ -59,7 +59,9 @@ def memory(config: GuestConfig, notes: list[str]) -> list[Element]:
     if "hugepages" in config:
         size = settings.choice(config["hugepages"], ("2", "1024", "any"), field="hugepages", name="page size")
         pages = [] if size == "any" else [element("page", {"size": size, "unit": "MiB"})]
-        found.append(element("memoryBacking", {}, element("hugepages", {}, *pages)))
+        # Debian mounts hugetlbfs only for the default page size. A memfd needs no mount.
+        source = [element("source", {"type": "memfd"})] if size == "1024" else []
+        found.append(element("memoryBacking", {}, element("hugepages", {}, *pages), *source))
     if not _has_numa(config):
         notes += [f"numa{number}: ignored without 'numa: 1'" for number in config.numbered("numa")]
     elif bindings := _bindings(config):

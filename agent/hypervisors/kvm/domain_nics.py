@@ -79,6 +79,7 @@ def _nic(guest: Guest, key: str, *, order: Sequence[str], hooked: Collection[str
         nic.append(element("source", {"bridge": bridge}))
         nic.append(element("target", {"dev": tap_name(guest.vmid, key)}))
     nic.append(element("model", {"type": model}))
+    nic.extend(_driver(guest.config, key, model, options))
     nic.extend(_tuning(key, options))
     # Load the boot ROM only for NICs in the boot order.
     if key in order:
@@ -89,12 +90,17 @@ def _nic(guest: Guest, key: str, *, order: Sequence[str], hooked: Collection[str
     return nic
 
 
+def _driver(config: Mapping[str, str], key: str, model: str, options: dict[str, str]) -> list[Element]:
+    queues = parse_int(options.get("queues", "0"), field=key, minimum=0, maximum=64)
+    attributes = {"name": "vhost", "queues": str(queues)} if queues > 1 else {}
+    if model == "virtio" and settings.has_pve_identities(config) and not settings.is_pinned_before(config, 7, 1):
+        # QEMU's default of 256 descriptors drops packets in bursts.
+        attributes |= {"rx_queue_size": "1024"} | ({"packed": "on"} if queues > 1 else {})
+    return [element("driver", attributes)] if attributes else []
+
+
 def _tuning(key: str, options: dict[str, str]) -> list[Element]:
     found = []
-    if "queues" in options:
-        queues = parse_int(options["queues"], field=key, minimum=0, maximum=64)
-        if queues > 1:
-            found.append(element("driver", {"name": "vhost", "queues": str(queues)}))
     if "rate" in options:
         # Proxmox VE's unit is MB/s, libvirt's KiB/s.
         average = str(round(settings.amount(options["rate"], field=key, name="rate") * 1024))

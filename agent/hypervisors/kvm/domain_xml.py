@@ -24,7 +24,7 @@ from kvorum.ids import Vmid, parse_vmid
 from kvorum.node import LOG, RUN
 
 from . import domain_display, domain_firmware, domain_hostdevs, domain_memory, pci_layout, settings
-from .domain_cpu import cpu, hypervisor_features, tuning
+from .domain_cpu import cpu, hyperv_version, hypervisor_features, tuning
 from .domain_disks import disks
 from .domain_nics import nics
 from .elements import Element, element
@@ -54,6 +54,9 @@ class KvmHost:
     tb_cache_mib: int = 32
     firmware_dir: Path = RUN / "firmware"
     has_cpu_cgroup: bool = True
+    has_io_uring: bool = True
+    # The CPU flag for hardware virtualisation: vmx on Intel, svm on AMD.
+    nested_flag: str = "svm"
     # The NIC options that the NIC hook applies.
     nic_options: frozenset[str] = frozenset()
 
@@ -83,8 +86,15 @@ def describe(guest: Guest, host: KvmHost) -> Domain:
         raise Unsupported(f"arch: {config['arch']} guests are not supported", remedy="use an x86_64 guest")
     accel = "tcg" if not parse_bool(config.get("kvm", "1"), field="kvm") else host.accel
     root = element("domain", {"type": "kvm" if accel == "kvm" else "qemu"}, nsmap={"qemu": _QEMU})
-    sockets, cores = settings.count(config, "sockets"), settings.count(config, "cores")
-    processor = cpu(config.get("cpu", ""), accel=accel, sockets=sockets, cores=cores)
+    processor = cpu(
+        config.get("cpu", ""),
+        accel=accel,
+        sockets=settings.count(config, "sockets"),
+        cores=settings.count(config, "cores"),
+        ostype=config.get("ostype", ""),
+        nested_flag=host.nested_flag,
+        has_own_vendor=settings.has_pve_identities(config),
+    )
     processor.extend(domain_memory.numa(config))
     devices = _devices(guest, host, accel=accel, notes=notes)
     children: list[Element | None] = [
@@ -103,6 +113,7 @@ def describe(guest: Guest, host: KvmHost) -> Domain:
         element("on_poweroff", text="destroy"),
         element("on_reboot", text="restart" if parse_bool(config.get("reboot", "1"), field="reboot") else "destroy"),
         element("on_crash", text="destroy"),
+        _sleep_states(config),
         devices,
         _arguments(config),
     ]
@@ -198,7 +209,7 @@ def _features(config: GuestConfig, *, accel: str, tb_cache_mib: int, notes: list
     features = element("features")
     if parse_bool(config.get("acpi", "1"), field="acpi"):
         features.append(element("acpi"))
-    features.append(element("apic"))
+    features.append(element("apic", {"eoi": "on"} if accel == "kvm" else {}))
     features.extend(hypervisor_features(config, accel=accel, notes=notes))
     if domain_firmware.is_uefi(config) and domain_firmware.ovmf(config).has_smm:
         features.append(element("smm", {"state": "on"}))
@@ -213,13 +224,29 @@ def _clock(config: GuestConfig, *, accel: str) -> Element:
     windows = settings.windows_version(config)
     is_local = parse_bool(config.get("localtime", "1" if windows else "0"), field="localtime")
     clock = element("clock", {"offset": "localtime" if is_local else "utc"})
-    if parse_bool(config.get("tdf", "1" if windows else "0"), field="tdf"):
+    has_acpi = parse_bool(config.get("acpi", "1"), field="acpi")
+    if parse_bool(config.get("tdf", "1" if windows and has_acpi else "0"), field="tdf"):
         clock.append(element("timer", {"name": "rtc", "tickpolicy": "catchup"}))
     if windows >= 6 and accel == "kvm":
+        clock.append(element("timer", {"name": "pit", "tickpolicy": "discard"}))
+    if hyperv_version(config) >= 6 and accel == "kvm":
         clock.append(element("timer", {"name": "hypervclock", "present": "yes"}))
-    if windows >= 6 and pci_layout.is_fixed(config):
+    is_new_linux = config.get("ostype") in ("l24", "l26") and settings.machine_version(config) >= (10, 1)
+    if (windows >= 6 and pci_layout.is_fixed(config)) or (is_new_linux and settings.has_pve_identities(config)):
         clock.append(element("timer", {"name": "hpet", "present": "no"}))
     return clock
+
+
+def _sleep_states(config: GuestConfig) -> Element | None:
+    """Build <pm>. S3 and S4 are off, so that a guest does not put itself to sleep, except on older machine versions."""
+    options = parse_properties(config.get("machine", ""), default_key="type", field="machine")
+    is_old = settings.is_pinned_before(config, 9, 2, 1) or not settings.has_pve_identities(config)
+    states = [
+        element(tag, {"enabled": "no"})
+        for option, tag in (("enable-s3", "suspend-to-mem"), ("enable-s4", "suspend-to-disk"))
+        if not parse_bool(options.get(option, "1" if is_old else "0"), field="machine")
+    ]
+    return element("pm", {}, *states) if states else None
 
 
 def _devices(guest: Guest, host: KvmHost, *, accel: str, notes: list[str]) -> Element:
@@ -228,7 +255,9 @@ def _devices(guest: Guest, host: KvmHost, *, accel: str, notes: list[str]) -> El
     video = domain_display.display(config, display_socket(vmid, host), spice_socket(vmid, host), notes)
     has_tablet = parse_bool(config.get("tablet", "1" if accel == "kvm" and video else "0"), field="tablet")
     devices = element("devices", {}, element("emulator", text=str(host.emulator)), *pci_layout.controllers(config))
-    devices.extend(disks(guest, is_q35=settings.is_q35(config), order=order, notes=notes))
+    devices.extend(
+        disks(guest, is_q35=settings.is_q35(config), order=order, has_io_uring=host.has_io_uring, notes=notes)
+    )
     devices.extend(nics(guest, order=order, hooked=host.nic_options))
     usb = domain_hostdevs.usb_devices(guest, order, notes, accel=accel)
     # Omit USB unless it is needed: the controller's polling costs a tenth of a core under TCG.
@@ -354,12 +383,20 @@ def _arguments(config: GuestConfig) -> Element | None:
         raise ConfigError(
             f"cannot parse the arguments: {error}", field="args", remedy="check for unclosed quotes"
         ) from None
+    if _needs_native_hotplug(config):
+        words = ["-global", "ICH9-LPC.acpi-pci-hotplug-with-bridge-support=off", *words]
     if not words:
         return None
     line: Any = etree.Element(f"{{{_QEMU}}}commandline")
     for word in words:
         line.append(etree.Element(f"{{{_QEMU}}}arg", {"value": _printable(word, key="args")}))
     return line
+
+
+def _needs_native_hotplug(config: GuestConfig) -> bool:
+    """Return whether a Linux guest was installed on q35 before QEMU 6.1, whose ACPI hotplug would rename its NICs."""
+    is_old = re.search(r"creation-qemu=(?:[0-5]\.|6\.0\b)", config.get("meta", "")) is not None
+    return is_old and config.get("ostype") == "l26" and settings.machine(config) == "q35"
 
 
 def _printable(text: str, *, key: str) -> str:

@@ -27,6 +27,7 @@ from agent.hypervisors.capabilities import NicHook
 from agent.hypervisors.counters import UsageCounters, from_domain_stats
 from agent.hypervisors.driver import STOPPED, Guest, ObservedState, Permit, RunState
 from agent.tasks import warn
+from kvorum.config.start_timeout import start_timeout_s
 from kvorum.errors import KvorumError, Locked, NotFound, Refused, Timeout, Unreachable
 from kvorum.ids import Vmid
 
@@ -55,7 +56,6 @@ from .snapshots import KvmSnapshots, with_current_sources
 
 log = logging.getLogger(__name__)
 
-START_S = 120.0
 # libvirt waits 10 s after SIGTERM before it sends SIGKILL.
 STOP_S = 30.0
 RESTORE_S = 6 * 3600.0
@@ -128,7 +128,12 @@ class KvmDriver(KvmHotplug, KvmBalloon, KvmBlockJobs, KvmSnapshots):
     """The GuestDriver for VMs. Events need `run` in a background task; all other methods work without it."""
 
     def __init__(self, host: KvmHost, *, uri: str = "qemu:///system") -> None:
-        self.host = replace(host, has_cpu_cgroup=host_support.has_cpu_cgroup())
+        self.host = replace(
+            host,
+            has_cpu_cgroup=host_support.has_cpu_cgroup(),
+            has_io_uring=host_support.has_io_uring(),
+            nested_flag=host_support.nested_flag(),
+        )
         self.link = LibvirtConnection(uri, on_lifecycle=self._on_lifecycle, on_connected=self._on_connected)
         # A separate connection, so that unresponsive guest agents cannot delay starts and migrations.
         self.agent_link = LibvirtConnection(uri)
@@ -159,7 +164,8 @@ class KvmDriver(KvmHotplug, KvmBalloon, KvmBlockJobs, KvmSnapshots):
     async def start(self, guest: Guest, permit: Permit) -> None:
         xml = await self._prepare_start(guest)
         # No AUTODESTROY: the guest survives this connection.
-        await self._launch(guest, permit, lambda c: c.createXML(xml, libvirt.VIR_DOMAIN_START_PAUSED), START_S)
+        timeout_s = start_timeout_s(guest.config)
+        await self._launch(guest, permit, lambda c: c.createXML(xml, libvirt.VIR_DOMAIN_START_PAUSED), timeout_s)
         if "cpu" in guest.config:
             # The VM is running, so a failed query must not fail the start.
             with contextlib.suppress(KvorumError):
@@ -378,9 +384,10 @@ class KvmDriver(KvmHotplug, KvmBalloon, KvmBlockJobs, KvmSnapshots):
                 )
 
     async def freeze_filesystems(self, guest: Guest) -> bool:
+        names = ("freeze-fs", "freeze-fs-on-backup", "guest-fsfreeze")
         if not (
             settings.agent_option(guest.config, "enabled", "0")
-            and settings.agent_option(guest.config, "freeze-fs", "1")
+            and all(settings.agent_option(guest.config, name, "1") for name in names)
         ):
             return False
         await self.ask_agent(guest.vmid, guest_agent.command("guest-fsfreeze-freeze"), timeout_s=FREEZE_S)

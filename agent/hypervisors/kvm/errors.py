@@ -106,7 +106,7 @@ _BY_TEXT = (
         r"(?:Could not access KVM kernel module|failed to initialize kvm|Failed to set MSR|failed to set MSR)",
         errors.Refused,
         "KVM does not work on this node",
-        "set the node's accelerator to tcg, or enable virtualization in the firmware",
+        "set kvm=0 on the VM, or enable virtualization in the firmware",
     ),
     _rule(
         r"Failed to connect socket to '(?P<path>[^']+)'",

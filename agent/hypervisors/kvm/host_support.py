@@ -1,18 +1,22 @@
 """What this node's QEMU and libvirt support, and the node-local files that a VM needs before it starts."""
 
 import contextlib
+import ctypes
+import errno
 import os
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import libvirt
 from lxml import etree  # type: ignore[import-untyped]
 
+from agent.host.commands import run
 from agent.hypervisors.driver import Guest
-from kvorum.errors import NotFound, Unsupported
+from kvorum.errors import KvorumError, NotFound, Unsupported
 
 from . import domain_firmware
+from .accel import EMULATOR
 from .connection import Connection
 from .domain_xml import KvmHost, domain_name, temporary_nvram
 
@@ -20,6 +24,8 @@ from .domain_xml import KvmHost, domain_name, temporary_nvram
 _EFI_DISK_MAX_BYTES = 4 * 1024**2
 # The firmware volume header up to its signature, which includes its type and length.
 _EFI_HEADER_BYTES = 44
+_SYS_IO_URING_SETUP = 425
+_OLDEST_QEMU = "7.2.0"
 
 
 def machine_types(capabilities: str) -> list[str]:
@@ -64,6 +70,40 @@ def has_cpu_cgroup(qemu_conf: Path = Path("/etc/libvirt/qemu.conf")) -> bool:
     return match is None or b'"cpu"' in match[1]
 
 
+def has_io_uring(sysctl: Path = Path("/proc/sys/kernel/io_uring_disabled")) -> bool:
+    """Return whether an unprivileged process may use io_uring. QEMU 7.2 cannot open a disk if it may not."""
+    with contextlib.suppress(OSError):
+        if sysctl.read_text().strip() != "0":
+            return False
+    # The arguments are invalid, so the call fails without effect. The error shows whether it is permitted.
+    ctypes.CDLL(None, use_errno=True).syscall(_SYS_IO_URING_SETUP, 0, None)
+    return ctypes.get_errno() not in (errno.ENOSYS, errno.EPERM)
+
+
+def nested_flag(cpuinfo: Path = Path("/proc/cpuinfo")) -> str:
+    """Return the name of this CPU's virtualisation flag."""
+    return "vmx" if re.search(r"^flags\s*:.* vmx\b", cpuinfo.read_text(), re.MULTILINE) else "svm"
+
+
+async def qemu_version() -> str:
+    """Return the version of this node's QEMU, or the oldest supported one if it cannot be run."""
+    try:
+        output = (await run([str(EMULATOR), "--version"], timeout_s=30)).stdout.decode(errors="replace")
+    except KvorumError:
+        return _OLDEST_QEMU
+    match = re.search(r"[0-9]+\.[0-9]+\.[0-9]+", output)
+    return match[0] if match else _OLDEST_QEMU
+
+
+def require_firmware(config: Mapping[str, str]) -> None:
+    """Raise NotFound if this node lacks the UEFI firmware that the VM needs."""
+    if not domain_firmware.is_uefi(config) or (code := domain_firmware.ovmf(config).code).exists():
+        return
+    if problem := domain_firmware.old_firmware_problem(config):
+        raise NotFound(problem)
+    raise NotFound(f"bios: the UEFI firmware {code} is missing", remedy="install the ovmf package")
+
+
 def prepare_files(guest: Guest, host: KvmHost, xml: str) -> None:
     """Initialize a blank EFI disk and remove the temporary files of the previous run."""
     # libvirt refuses to start over the `snapshot=1` overlay that a crashed node left.
@@ -71,9 +111,8 @@ def prepare_files(guest: Guest, host: KvmHost, xml: str) -> None:
         Path(f"{image}.TRANSIENT-{domain_name(guest.vmid)}").unlink(missing_ok=True)
     if not domain_firmware.is_uefi(guest.config):
         return
+    require_firmware(guest.config)
     build = domain_firmware.ovmf(guest.config)
-    if not build.code.exists():
-        raise NotFound(f"bios: the UEFI firmware {build.code} is missing", remedy="install the ovmf package")
     temporary_nvram(guest.vmid, host).unlink(missing_ok=True)
     if domain_firmware.EFI_DISK in guest.config:
         place_variables(domain_firmware.state_path(guest, domain_firmware.EFI_DISK), build.template.read_bytes())

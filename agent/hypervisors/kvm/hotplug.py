@@ -14,7 +14,7 @@ from lxml import etree  # type: ignore[import-untyped]
 
 from agent.hypervisors.driver import Guest
 from kvorum.config.properties import parse_properties
-from kvorum.errors import Timeout
+from kvorum.errors import KvorumError, Timeout
 from kvorum.ids import Vmid
 
 from . import domain_memory, pci_layout, settings
@@ -26,6 +26,8 @@ from .elements import Element, element
 from .live import POLL_S, LiveDomains, find_disk, source_of, text_of
 
 UNPLUG_S = 30.0
+MEDIUM_ATTEMPTS = 10
+_TRAY_ERROR = re.compile(r"Tray of device .* is not open|waiting to open tray")
 _LIVE = libvirt.VIR_DOMAIN_AFFECT_LIVE
 _LIVE_DISK_OPTIONS = {"size", "backup", "replicate", "shared", "format", *(option for option, _, _ in LIMITS)}
 _USB_CONTROLLER = "devices/controller[@type='usb'][@index='1']"
@@ -116,8 +118,7 @@ class KvmHotplug(LiveDomains):
         if present is not None and disk is not None:
             changed = _changed_options(old, new, key, "file") - _LIVE_DISK_OPTIONS if key in old.config else set()
             if present.get("device") == disk.get("device") == "cdrom" and changed <= {"file"}:
-                disk.extend(present.findall("boot"))
-                await self._update(vmid, disk, libvirt.VIR_DOMAIN_DEVICE_MODIFY_FORCE)
+                await self._change_medium(vmid, with_medium(present, disk))
                 return True
             if changed or source_of(present) != source_of(disk):
                 return False
@@ -131,6 +132,22 @@ class KvmHotplug(LiveDomains):
         if present is not None:
             await self._detach(vmid, present)
         return True
+
+    async def _change_medium(self, vmid: Vmid, drive: Element) -> None:
+        """Replace a CD drive's medium, even if the guest has locked it.
+
+        libvirt opens the tray only if its record says that it is closed. That record lags behind QEMU's events, and
+        the guest can close the tray again, as firmware does when it resets the drive.
+        """
+        for attempts_left in reversed(range(MEDIUM_ATTEMPTS)):
+            try:
+                await self._update(vmid, drive, libvirt.VIR_DOMAIN_DEVICE_MODIFY_FORCE)
+                return
+            except KvorumError as error:
+                if not attempts_left or not _TRAY_ERROR.search(error.message):
+                    raise
+            await self._monitor(vmid, "blockdev-open-tray", id=drive.find("alias").get("name"), force=True)
+            await asyncio.sleep(POLL_S)
 
     async def _attach_disk(self, guest: Guest, disk: Element, wanted: Element, live: Element) -> bool:
         if disk.get("device") == "cdrom":
@@ -243,6 +260,17 @@ class KvmHotplug(LiveDomains):
                     remedy="stop using it in the guest and try again, or restart the VM",
                 )
             await asyncio.sleep(POLL_S)
+
+
+def with_medium(present: Element, wanted: Element) -> Element:
+    """Return a running CD drive with another medium. libvirt refuses any other difference, such as a newer default."""
+    drive = copy.deepcopy(present)
+    etree.strip_elements(drive, "source", "backingStore", "auth")
+    drive.set("type", wanted.get("type"))
+    drive.find("driver").set("type", wanted.find("driver").get("type"))
+    drive.find("target").attrib.pop("tray", None)
+    drive.extend(wanted.xpath("source | backingStore"))
+    return drive
 
 
 def _changed_options(old: Guest, new: Guest, key: str, default_key: str) -> set[str]:

@@ -1,7 +1,7 @@
 """Discovery of QEMU processes in /proc, the authoritative source for whether a VM is running.
 
 libvirtd may be down or newly restarted, so its state is less reliable. Kvorum guests are identified by the
-`guest=kvorum-<vmid>` argument that libvirt passes to QEMU.
+`guest=kvorum-<vmid>` argument that libvirt passes to QEMU, if the process has QEMU's user or libvirt's cgroup.
 """
 
 import os
@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
 
-from ha.keeper.processes import command_line
+from ha.keeper.processes import belongs_to, command_line
 from kvorum.ids import Vmid
 
 PROC = Path("/proc")
@@ -50,7 +50,7 @@ def guest_processes(proc: Path = PROC) -> Mapping[Vmid, Process]:
             continue
         try:
             vmid = guest_in(command_line(int(entry.name), proc))
-            if vmid is not None:
+            if vmid is not None and belongs_to(f"vm:{vmid}", int(entry.name), proc):
                 # Field 22 of /proc/PID/stat. Count from the end of the command name, which may contain spaces.
                 started = int((entry / "stat").read_text(errors="replace").rpartition(")")[2].split()[19]) / _TICKS
                 found[vmid] = Process(int(entry.name), max(0.0, uptime - started))

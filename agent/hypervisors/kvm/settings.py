@@ -24,6 +24,25 @@ def is_q35(config: Mapping[str, str]) -> bool:
     return "q35" in config.get("machine", "")
 
 
+def machine_version(config: Mapping[str, str]) -> tuple[int, ...]:
+    """Return a pinned machine's version with Proxmox VE's revision (`9.2+pve1` -> 9, 2, 1), or nothing if unpinned."""
+    name = parse_properties(config.get("machine", ""), default_key="type", field="machine").get("type", "")
+    match = re.search(r"-([0-9]{1,3})\.([0-9]{1,3})[0-9.]*(?:\+pve([0-9]{1,3}))?", name)
+    return tuple(int(part or 0) for part in match.groups()) if match else ()
+
+
+def is_pinned_before(config: Mapping[str, str], *version: int) -> bool:
+    return () < machine_version(config) < version
+
+
+def has_pve_identities(config: Mapping[str, str]) -> bool:
+    """Return whether the guest sees the disk IDs and addresses, NIC queues, CPU vendor and sleep states of Proxmox VE.
+
+    VMs created by Kvorum 0.1 and 0.2 lack `creation-qemu`, and keep libvirt's defaults.
+    """
+    return "creation-qemu=" in config.get("meta", "")
+
+
 def windows_version(config: Mapping[str, str]) -> int:
     """Return the guest's major Windows version, or 0 for other systems."""
     return _WINDOWS.get(config.get("ostype", ""), 0)

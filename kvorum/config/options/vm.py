@@ -15,10 +15,10 @@ _DRIVE = (
     Option("media", "string", "Drive type.", default="disk", choices=("disk", "cdrom")),
     Option("cache", "string", "Host cache mode.", default="none",
            choices=("none", "writethrough", "writeback", "unsafe", "directsync")),
-    Option("aio", "string", "I/O backend.", choices=("native", "threads", "io_uring")),
+    Option("aio", "string", "I/O backend. Default: io_uring, except on LVM and CIFS.", choices=("native", "threads", "io_uring")),
     Option("discard", "string", "Pass TRIM requests to the storage.", default="ignore", choices=("ignore", "on"),
            tolerant=True),
-    Option("detect_zeroes", "boolean", "Optimise writes of zeroes.", default="0"),
+    Option("detect_zeroes", "boolean", "Optimise writes of zeroes.", default="1"),
     Option("ssd", "boolean", "Present the disk as an SSD.", default="0"),
     Option("serial", "string", "Serial number."),
     Option("snapshot", "boolean", "Discard writes when the VM stops.", default="0"),
@@ -44,7 +44,7 @@ _STORAGE = (
              properties=_DRIVE) for bus, count in (("scsi", 31), ("virtio", 16), ("sata", 6), ("ide", 4))),
     Option("efidisk0", "properties", "UEFI variable store.", privilege=DISK, default_key="file", properties=(
         *_VOLUME,
-        Option("efitype", "string", "Firmware size.", default="2m", choices=("2m", "4m")),
+        Option("efitype", "string", "Firmware size. New disks get 4m.", default="2m", choices=("2m", "4m")),
         Option("pre-enrolled-keys", "boolean", "Enable Secure Boot with the standard keys.", default="0"),
         Option("ms-cert", "string", "Records which Microsoft certificates are enrolled."),
     )),
@@ -68,7 +68,7 @@ _COMPUTE = (
     Option("smp", "integer", "Old name for sockets.", default="1", minimum=1, maximum=8192, privilege=CPU, support=IGNORED),
     Option("cpu", "properties", "CPU model and flags.", privilege=CPU, default_key="cputype", properties=(
         Option("cputype", "string", "Model, such as host or x86-64-v2-AES.", default="kvm64"),
-        Option("flags", "string", "Flags, such as +aes;-pcid."),
+        Option("flags", "string", "Flags, such as +aes;-pcid or +nested-virt."),
         Option("hidden", "boolean", "Hide the KVM signature.", default="0"),
         Option("hv-vendor-id", "string", "Hyper-V vendor ID."),
         Option("phys-bits", "string", "Physical address width, or host."),
@@ -107,6 +107,8 @@ _DEVICES = (
     Option("bios", "string", "Firmware.", default="seabios", choices=("seabios", "ovmf"), privilege=GENERAL),
     Option("machine", "properties", "Machine type.", privilege=HARDWARE, default_key="type", properties=(
         Option("type", "string", "pc, q35, or a version such as pc-q35-7.2.", default="pc"),
+        *(Option(f"enable-{state}", "boolean", f"Let the guest suspend itself to {place}.")
+          for state, place in (("s3", "RAM"), ("s4", "disk"))),
         Option("viommu", "string", "Virtual IOMMU.", choices=("intel", "virtio"), support=IGNORED),
     )),
     Option("acpi", "boolean", "Enable ACPI.", default="1", privilege=HARDWARE),
@@ -191,8 +193,9 @@ _GENERAL = (
     Option("ostype", "string", "Operating system, such as l26 or win11.", default="other", privilege=GENERAL),
     Option("agent", "properties", "QEMU guest agent.", privilege=GENERAL, default_key="enabled", properties=(
         Option("enabled", "boolean", "Add the agent channel.", default="0"),
-        Option("freeze-fs", "boolean", "Freeze file systems for snapshots and clones.", default="1"),
-        Option("freeze-fs-on-backup", "boolean", "Freeze file systems for backups.", default="1"),
+        Option("freeze-fs", "boolean", "Freeze file systems for snapshots, clones and backups.", default="1"),
+        *(Option(name, "boolean", "Another name for freeze-fs.", default="1")
+          for name in ("freeze-fs-on-backup", "guest-fsfreeze")),
         Option("fstrim_cloned_disks", "boolean", "Run fstrim after a disk move.", default="0", support=IGNORED),
         Option("type", "string", "Channel type.", default="virtio", choices=("virtio", "isa"), support=IGNORED),
     )),

@@ -110,3 +110,27 @@ async def test_a_migration_whose_response_timed_out_is_followed(monkeypatch):
 
     executor = hands_of(SlowAgent([task_pb2.Task(type="qmigrate", upid="queued")]), monkeypatch)
     assert (await executor.perform(lrm.Migrate(sid=Sid("vm:100"), uid="o1", target="n2"))).cause == "result of queued"
+
+
+@pytest.mark.parametrize(("memory", "waits", "is_cancelled"), [("512", [120], True), ("262144", [120, 256], False)])
+async def test_a_slow_start_gets_extra_time_for_its_memory(monkeypatch, memory, waits, is_cancelled):
+    waited, cancelled = [], []
+
+    class SlowAgent(Agent):
+        async def StartGuest(self, request, **_):
+            return guest_pb2.StartGuestResponse(task="a task")
+
+        async def GetGuest(self, request, **_):
+            return guest_pb2.GetGuestResponse(guest=guest_pb2.Guest(config={"memory": memory}))
+
+        async def CancelTask(self, request, **_):
+            cancelled.append(request.upid)
+
+        async def WaitTask(self, request, **_):
+            waited.append(request.timeout_seconds)
+            if len(waited) == 1:
+                raise grpc.aio.AioRpcError(grpc.StatusCode.DEADLINE_EXCEEDED, grpc.aio.Metadata(), grpc.aio.Metadata())
+            return task_pb2.WaitTaskResponse(task=task_pb2.Task(state=task_pb2.TASK_STATE_OK))
+
+    await hands_of(SlowAgent([]), monkeypatch).perform(lrm.Start(Sid("vm:100"), "o1", 3))
+    assert (waited, bool(cancelled)) == (waits, is_cancelled)

@@ -1,5 +1,8 @@
 """The accelerator probe, against real and fake emulators."""
 
+import asyncio
+import os
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -41,16 +44,33 @@ async def test_a_missing_emulator_means_emulation_without_an_error(tmp_path: Pat
     assert not await accel.boots(tmp_path / "nothing", "kvm")
 
 
-async def test_result_is_cached_per_emulator_and_kernel(tmp_path: Path) -> None:
+@pytest.fixture
+def has_device(monkeypatch):
+    monkeypatch.setattr(accel, "probe", partial(accel.probe, device=Path(os.devnull)))
+
+
+def scripted(path: Path, *codes: int) -> Path:
+    """Return an emulator that exits with each code in turn, and then with 1."""
+    path.with_suffix(".codes").write_text("".join(f"{code}\n" for code in codes))
+    return pretended(path, 'code=$(head -n 1 "$0.codes"); sed -i 1d "$0.codes"; exit "${code:-1}"')
+
+
+async def test_only_a_success_is_cached_per_emulator_and_kernel(tmp_path: Path, has_device) -> None:
     cache = tmp_path / "run" / "accel.json"
-    emulator = pretended(tmp_path / "qemu", "exit 1")
-    assert await accel.choose("auto", cache=cache, emulator=emulator) == "tcg"
-    cache.write_bytes(cache.read_bytes().replace(b"tcg", b"kvm"))
-    assert await accel.choose("auto", cache=cache, emulator=emulator) == "kvm"
+    emulator = scripted(tmp_path / "qemu", 1, accel.EXIT_CODE)
+    assert [await accel.choose("auto", cache=cache, emulator=emulator) for _ in range(3)] == ["tcg", "kvm", "kvm"]
     pretended(tmp_path / "qemu", "exit 1 # another one")
     assert await accel.choose("auto", cache=cache, emulator=emulator) == "tcg"
     cache.write_text("{")
     assert await accel.choose("auto", cache=cache, emulator=emulator) == "tcg"
+
+
+async def test_a_fallback_ends_with_the_next_successful_probe(tmp_path: Path, has_device) -> None:
+    node = accel.Accelerator(cache=tmp_path / "cache", emulator=scripted(tmp_path / "qemu", 1, accel.EXIT_CODE))
+    assert await asyncio.gather(node.detect(), node.detect()) == ["tcg", "tcg"]
+    assert node.is_fallback
+    assert await node.detect() == "kvm"
+    assert not node.is_fallback
 
 
 async def test_explicit_accelerator(tmp_path: Path) -> None:

@@ -15,14 +15,15 @@
   </os>
   <features>
     <acpi/>
-    <apic/>
+    <apic eoi="on"/>
+    <pvspinlock state="on"/>
     <hyperv>
-      <relaxed state="on"/>
       <vapic state="on"/>
       <spinlocks state="on" retries="8191"/>
       <vpindex state="on"/>
       <runtime state="on"/>
       <reset state="on"/>
+      <relaxed state="on"/>
       <synic state="on"/>
       <stimer state="on"/>
       <ipi state="on"/>
@@ -38,11 +39,12 @@
     <feature policy="require" name="sse4.1"/>
     <feature policy="require" name="sse4.2"/>
     <feature policy="require" name="ssse3"/>
-    <feature policy="require" name="pcid"/>
     <feature policy="disable" name="aes"/>
+    <feature policy="require" name="pcid"/>
   </cpu>
   <clock offset="localtime">
     <timer name="rtc" tickpolicy="catchup"/>
+    <timer name="pit" tickpolicy="discard"/>
     <timer name="hypervclock" present="yes"/>
     <timer name="hpet" present="no"/>
   </clock>
@@ -67,7 +69,7 @@
       <boot order="2"/>
     </disk>
     <disk type="file" device="disk">
-      <driver name="qemu" type="qcow2" cache="writeback" discard="unmap"/>
+      <driver name="qemu" type="qcow2" cache="writeback" discard="unmap" detect_zeroes="unmap" io="io_uring"/>
       <source file="/images/100/vm-100-disk-1.qcow2"/>
       <target dev="sdag" bus="sata" rotation_rate="1"/>
       <iotune>
@@ -80,17 +82,18 @@
       <driver name="qemu" type="raw" cache="none"/>
       <target dev="sda" bus="scsi"/>
       <readonly/>
+      <serial>drive-scsi0</serial>
       <address type="drive" controller="0" bus="0" target="0" unit="0"/>
     </disk>
     <disk type="file" device="disk">
-      <driver name="qemu" type="qcow2" cache="none"/>
+      <driver name="qemu" type="qcow2" cache="none" detect_zeroes="on" io="io_uring"/>
       <source file="/images/100/vm-100-disk-2.qcow2"/>
       <target dev="sdn" bus="scsi"/>
       <serial>abc</serial>
       <address type="drive" controller="1" bus="0" target="0" unit="6"/>
     </disk>
     <disk type="file" device="disk">
-      <driver name="qemu" type="raw" cache="none" io="io_uring"/>
+      <driver name="qemu" type="raw" cache="none" detect_zeroes="on" io="io_uring"/>
       <source file="/images/100/vm-100-disk-0.raw"/>
       <target dev="vda" bus="virtio"/>
       <readonly/>
@@ -111,6 +114,7 @@
       <source bridge="vmbr0"/>
       <target dev="tap100i0"/>
       <model type="virtio"/>
+      <driver rx_queue_size="1024"/>
       <bandwidth>
         <inbound average="10240"/>
         <outbound average="10240"/>

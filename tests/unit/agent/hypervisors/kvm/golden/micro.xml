@@ -24,7 +24,7 @@
   <devices>
     <emulator>/usr/bin/qemu-system-x86_64</emulator>
     <disk type="file" device="disk">
-      <driver name="qemu" type="raw" cache="none"/>
+      <driver name="qemu" type="raw" cache="none" detect_zeroes="on" io="io_uring"/>
       <source file="/images/100/vm-100-disk-0.raw"/>
       <target dev="sda" bus="scsi"/>
       <address type="drive" controller="0" bus="0" target="0" unit="0"/>

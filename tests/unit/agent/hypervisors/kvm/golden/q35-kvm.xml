@@ -8,7 +8,8 @@
   </os>
   <features>
     <acpi/>
-    <apic/>
+    <apic eoi="on"/>
+    <pvspinlock state="on"/>
   </features>
   <cpu mode="host-passthrough" check="none">
     <topology sockets="1" dies="1" cores="1" threads="1"/>
@@ -20,20 +21,20 @@
   <devices>
     <emulator>/usr/bin/qemu-system-x86_64</emulator>
     <disk type="file" device="disk">
-      <driver name="qemu" type="raw" cache="none"/>
+      <driver name="qemu" type="raw" cache="none" detect_zeroes="on" io="io_uring"/>
       <source file="/images/100/a.raw"/>
       <target dev="sdao" bus="sata"/>
       <address type="drive" controller="0" bus="0" target="0" unit="0"/>
       <boot order="1"/>
     </disk>
     <disk type="file" device="disk">
-      <driver name="qemu" type="raw" cache="none"/>
+      <driver name="qemu" type="raw" cache="none" detect_zeroes="on" io="io_uring"/>
       <source file="/images/100/b.raw"/>
       <target dev="sdaf" bus="sata"/>
       <address type="drive" controller="1" bus="0" target="0" unit="0"/>
     </disk>
     <disk type="file" device="disk">
-      <driver name="qemu" type="raw" cache="none"/>
+      <driver name="qemu" type="raw" cache="none" detect_zeroes="on" io="io_uring"/>
       <source file="/images/100/c.raw"/>
       <target dev="sdae" bus="scsi"/>
       <address type="drive" controller="4" bus="0" target="0" unit="2"/>
