@@ -1,6 +1,7 @@
 #!/bin/sh
-# configure.sh NUMBER PUBLIC_KEY NETWORK: makes an image the test host nNUMBER. Runs inside the image.
+# configure.sh NUMBER PUBLIC_KEY NETWORK ACCEL: makes an image the test host nNUMBER. Runs inside the image.
 # NETWORK is `bridge` for vmbr0 with a fixed address, or `dhcp` for the files that Debian's installer writes.
+# ACCEL is `kvm`, or `tcg` for a host without it.
 set -eu
 echo "n$1" >/etc/hostname
 systemd-id128 new >/etc/machine-id
@@ -43,6 +44,12 @@ iface vmbr0 inet static
 	bridge-fd 0
 INTERFACES
     [ ! -e /sbin/ifup ] || systemctl -q enable networking
+fi
+
+# A fallback to emulation would end every start with a warning.
+if [ "$4" = tcg ]; then
+    mkdir -p /etc/systemd/system/kvorum-agent.service.d
+    printf '[Service]\nEnvironment=KVORUM_ACCEL=tcg\n' >/etc/systemd/system/kvorum-agent.service.d/accel.conf
 fi
 
 # Tests start the servers that they need.

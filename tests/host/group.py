@@ -21,7 +21,7 @@ from kvorum.node import write_atomically
 from lab.images import container, micro
 
 from host.lan import Lan
-from host.machine import PLAIN_HARDWARE, SERVICES, SPARE_DISKS, Daemon, Host, wait_for
+from host.machine import KVM_HARDWARE, PLAIN_HARDWARE, SERVICES, SPARE_DISKS, Daemon, Host, wait_for
 
 ROOT = Path(__file__).resolve().parents[2]
 SUITE = os.environ.get("SUITE") or "trixie"
@@ -106,7 +106,8 @@ class Group:
             disk = host.directory / "vda.raw"
             if disk != first:
                 output("cp", "--sparse=always", first, disk)
-            output(IMAGE, "run", disk, "sh", "/mnt/source/tests/host/configure.sh", str(host.number), key, network)
+            settings = (str(host.number), key, network, "kvm" if host.hardware == KVM_HARDWARE else "tcg")
+            output(IMAGE, "run", disk, "sh", "/mnt/source/tests/host/configure.sh", *settings)
             output("truncate", "--size=8G", *(host.directory / f"{Path(device).name}.raw" for device in SPARE_DISKS))
             host.power_on()
         for host in self.hosts:

@@ -146,11 +146,11 @@ class Host(Qemu):
         )
         return ["ssh", "-F", "none", *(f"-o{option}" for option in options), "root@127.0.0.1"]
 
-    def attempt(self, script, stdin=""):
+    def attempt(self, script, stdin="", timeout_s=TIMEOUT_S):
         """Run a bash script as root, with `set -e`, and return the CompletedProcess."""
         command = [*self.ssh, f"set -e; {script}"]
         return subprocess.run(
-            command, input=stdin, capture_output=True, errors="surrogateescape", timeout=TIMEOUT_S, check=False
+            command, input=stdin, capture_output=True, errors="surrogateescape", timeout=timeout_s, check=False
         )
 
     def run(self, script, stdin=""):
