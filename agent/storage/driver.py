@@ -206,6 +206,9 @@ class Renames(GuestVolumes):
     async def rename(self, name: str, new_name: str) -> None:
         """Atomically give an inactive volume without snapshots an unused name, which may be another guest's."""
 
+    async def rename_snapshots(self, name: str, new_name: str) -> None:
+        """Rename the snapshots that `rename` would leave behind. Can be repeated after an interruption."""
+
 
 class Snapshots(StorageDriver):
     # `create_snapshot` raises AlreadyExists itself, which saves listing the snapshots first.
