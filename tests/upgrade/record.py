@@ -12,17 +12,17 @@ from pathlib import Path
 from upgrade import recorded_cluster
 from upgrade.release import DATA, RELEASES, populate
 
-# Runs under the release. It adds a copy of the store that has a snapshot, and lists what the release itself reads.
+# Runs under the release (0.2.0 or later). It adds a copy of the store that has a snapshot, and lists what it reads.
 DESCRIBE = """
 import json, shutil, sys
 from pathlib import Path
-from clusterfs import offline as o
+from clusterfs.offline import database as o
 
 state = Path(sys.argv[1])
 loaded = o.load(state / "clusterfs")
 shutil.copytree(state / "clusterfs", state / "with-snapshot")
 snapshots = o.SnapshotStore(o.LocalFiles(state / "with-snapshot/raft"))
-snapshots.write(o.Point(loaded.index, loaded.term, loaded.configuration), o.snapshot.encode(loaded.state))
+snapshots.write(o.SnapshotMeta(loaded.index, loaded.term, loaded.configuration), o.snapshot.encode(loaded.state))
 snapshots.adopt_written()
 files = {o.join(at): [n.version, n.content.hex()] for at, n in o.walk(loaded.state.root) if isinstance(n, o.File)}
 (state / "expected.json").write_text(json.dumps({"index": loaded.index, "files": files}))

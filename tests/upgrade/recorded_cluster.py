@@ -95,8 +95,10 @@ def add_replication(lab, client):
     client.storages.add("tank", "zfspool", {"pool": "tank", "sparse": "1"})
     client.tasks.wait(client.guests.create(102, GUEST_KIND_VM, {"scsi0": "tank:1", "memory": "16"}))
     lab.node("n1").run(["zfs", "fake-write", "a", "tank/vm-102-disk-0"])
-    client.replication.create(102, "n2", {"schedule": NEVER, "comment": "off site"})
+    job = client.replication.create(102, "n2", {"schedule": NEVER, "comment": "off site"})
     until(lambda: client.replication.jobs(102)[0].status.state == "ok", "the first replication")
+    # On a machine whose clock is behind the recording's, the job would start before the test has looked.
+    client.replication.update(job, {"disable": "1"})
     lab.node("n1").run(["zfs", "fake-write", "b", "tank/vm-102-disk-0"])
 
 

@@ -4,13 +4,14 @@ import json
 import sqlite3
 import subprocess
 from contextlib import closing
+from fnmatch import fnmatch
 
 import pytest
 from upgrade.release import DATA, RELEASES
 
 from agent.access import cache
 from agent.access.authz.permissions import may
-from agent.doctor.config_files import check_file
+from agent.doctor.config_files import CHECKERS, check_file
 from agent.metrics.archive import Archive
 from agent.metrics.series import RESOLUTIONS
 from agent.tasks.files import TaskFiles
@@ -21,7 +22,7 @@ from kvorum import audit
 from kvorum.node import load_identity
 
 
-@pytest.fixture(scope="module", params=RELEASES[:1], ids=str)
+@pytest.fixture(scope="module", params=RELEASES, ids=str)
 def data(request, tmp_path_factory):
     directory = tmp_path_factory.mktemp("released")
     archive = DATA / f"{request.param}.tar.xz"
@@ -79,3 +80,14 @@ def test_metrics_are_readable(data):
     for seconds, start, series in chunks:
         step = next(step for step in RESOLUTIONS if step.seconds == seconds)
         assert Archive(data / "graphs.sqlite").read(series, step, since_s=start, until_s=start + step.chunk_s)
+
+
+@pytest.mark.parametrize("release", RELEASES[1:], ids=str)
+def test_the_config_files_of_a_recorded_cluster_are_valid(release, tmp_path):
+    """`test_released_cluster.py` boots this cluster and uses them."""
+    store = "n1/disk/var/lib/kvorum/clusterfs"
+    subprocess.run(["tar", "xf", DATA / f"{release}-cluster.tar.xz", store], cwd=tmp_path, check=True)
+    files = files_of(database.load(tmp_path / store))
+    known = {path for path in files if any(fnmatch(path, pattern) for pattern in CHECKERS)}
+    assert {"jobs.cfg", "replication.cfg", "sdn/zones.cfg", "firewall/101.fw", "nodes/n1/lxc/101.conf"} <= known
+    assert [problem for path in known for problem in check_file(files[path].content, path)] == []
