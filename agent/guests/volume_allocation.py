@@ -87,6 +87,9 @@ def _special_volume(disk: Disk) -> VolumeSpec | None:
     if disk.key not in (domain_firmware.EFI_DISK, domain_firmware.TPM_STATE) or disk.wish is None:
         return None
     is_tpm = disk.key == domain_firmware.TPM_STATE
+    if not is_tpm and "import-from" not in disk.properties:
+        # Without the option, a config means the 2m type, for which Debian 13 has no firmware.
+        disk = replace(disk, properties={**disk.properties, "efitype": disk.properties.get("efitype", "4m")})
     size = (
         domain_firmware.TPM_STATE_BYTES if is_tpm else domain_firmware.ovmf({disk.key: disk.render()}).variables_bytes
     )

@@ -6,6 +6,8 @@ from pathlib import Path
 import pytest
 from lxml import etree
 
+from agent.guests.inventory import GuestKind
+from agent.guests.volume_allocation import plan_volumes
 from agent.hypervisors.driver import Guest, Volume
 from agent.hypervisors.kvm import domain_firmware, host_support
 from agent.hypervisors.kvm.domain_disks import target_names
@@ -119,6 +121,15 @@ def test_io_uring_is_avoided_where_the_kernel_forbids_it(tmp_path):
 def test_old_linux_guests_on_q35_keep_their_nic_names(meta, machine, is_off):
     arguments = domain(f"meta: {meta}\nmachine: {machine}\nostype: l26").xpath("*/*[local-name()='arg']/@value")
     assert arguments == ["-global", "ICH9-LPC.acpi-pci-hotplug-with-bridge-support=off"] * is_off
+
+
+@pytest.mark.parametrize(
+    ("value", "efitype", "kib"),
+    [("local:1", "4m", 528), ("local:1,efitype=2m", "2m", 128), ("local:0,import-from=/vars.fd", None, 128)],
+)
+def test_a_new_efi_disk_is_for_the_4_mb_firmware(value, efitype, kib):
+    (spec,) = plan_volumes({"efidisk0": value}, GuestKind.vm)
+    assert (spec.disk.properties.get("efitype"), spec.size_bytes) == (efitype, kib * 1024)
 
 
 def test_an_unusable_serial_number_names_its_disk():
