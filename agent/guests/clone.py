@@ -13,7 +13,7 @@ from agent.hypervisors.kvm.domain_disks import target_names
 from agent.hypervisors.lxc.identity import IdMap, host_ids
 from agent.hypervisors.lxc.setup.credentials import reset_identity
 from agent.hypervisors.lxc.setup.tree import RootTree
-from agent.storage import Storages
+from agent.storage import Storages, transfer
 from agent.storage.filesystem import mounted
 from agent.storage.sources import local_path
 from agent.store import edit as store_edit
@@ -107,6 +107,15 @@ def plan_clone(file: GuestFile, spec: CloneSpec, storages: Storages) -> ClonePla
     return ClonePlan(config, tuple(linked), tuple(copied), generated, frozenset(targets))
 
 
+async def check_copies(file: GuestFile, spec: CloneSpec, plan: ClonePlan, storages: Storages) -> None:
+    """Raise Refused if the copy of one of a container's volumes would be incomplete."""
+    for disk in plan.copied if file.kind is GuestKind.container else ():
+        volid = Volid(disk.volume)
+        storage = spec.storage or parse_volid(volid)[0]
+        image_format = spec.format or storages.pick_format(storage, content_of(file.kind), storages.format(volid))
+        await transfer.check_copy(storages, volid, spec.snapshot, storage, image_format)
+
+
 async def clone_guest(
     host: OperationContext,
     handle: TaskHandle,
@@ -124,6 +133,7 @@ async def clone_guest(
             plan = plan_clone(file, spec, storages)
             if authorize is not None:
                 await authorize(plan)
+            await check_copies(file, spec, plan, storages)
             volumes = {disk.key: await clone_volume(host, handle, Volid(disk.volume), new.vmid) for disk in plan.linked}
             volumes |= await _Copy(host, handle, file, spec, new.vmid, storages).run(plan.copied)
         prefix = (await load_defaults(host.store)).mac_prefix

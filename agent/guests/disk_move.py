@@ -8,6 +8,7 @@ import itertools
 import logging
 from collections.abc import Mapping
 
+from agent.storage import transfer
 from agent.storage.naming import ImageFormat
 from agent.tasks import TaskHandle, UndoStep
 from agent.tasks.queue import TASK_QUEUE_TIMEOUT_S
@@ -22,10 +23,9 @@ from .disk_config import parse_disk, size_of
 from .disk_operations import block_jobs, find_disk, grow_for_mirror, is_in_use
 from .inventory import GuestFile
 from .rate_limits import copy_limit
-from .volume_access import uses_of
+from .volume_access import free_or_warn
 from .volume_activation import activate_disk
 from .volume_allocation import allocate, content_of, copy_volume, undo_by_freeing
-from .volume_references import format_uses
 
 log = logging.getLogger(__name__)
 
@@ -44,9 +44,12 @@ async def require_movable(host: OperationContext, file: GuestFile, key: str, *, 
         raise Refused(f"guest {file.vmid} is running: {key} cannot be moved", remedy="stop it first")
     # A dataset's quota would be lost in a plain directory.
     preferred = "" if before == ImageFormat.subvol and await storages.size(volid) else before
-    return storages.check_allocation(
+    image_format = storages.check_allocation(
         storage, 1, image_format or storages.pick_format(storage, content, preferred), content
     )
+    await storages.require_unused(volid, "moved", by=file.vmid, allow_clones=True)
+    await transfer.check_copy(storages, volid, "", storage, image_format)
+    return image_format
 
 
 async def move_disk(
@@ -138,16 +141,11 @@ async def settle_move(host: OperationContext, arguments: Mapping[str, str]) -> N
 
 
 async def _delete_source(host: OperationContext, handle: TaskHandle, file: GuestFile, old: Volid) -> None:
-    storages = await host.storages()
-    uses = await uses_of(host, storages, old)
-    if others := [use for use in uses if use.vmid != file.vmid]:
-        handle.warn(f"keeping {old}: it is used by guest {format_uses(others)}")
-    elif any(not use.key.startswith("unused") for use in uses) or await storages.clones_of(old):
+    users = await (await host.storages()).users(old)
+    if users.dependents or any(use.vmid == file.vmid and not use.key.startswith("unused") for use in users.guests):
         handle.warn(f"keeping {old}: snapshots or linked clones depend on it")
-    else:
-        await storages.free(old)
+    elif await free_or_warn(host, handle, old, by=file.vmid, to_trash=True):
         await host.change(file, lambda config: without_unused(config, old), reason=f"remove {old}")
-        handle.log(f"removed {old}")
 
 
 def _switched(config: GuestConfig, key: str, new: Volid, size_bytes: int) -> GuestConfig:

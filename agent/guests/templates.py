@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 
+from agent.storage.filesystem import replay_journal
 from agent.tasks import TaskHandle, UndoStep, undoing
 from agent.tasks.queue import TASK_QUEUE_TIMEOUT_S
 from kvorum.config import GuestConfig
@@ -14,11 +15,9 @@ from kvorum.ids import Vmid, Volid
 
 from .context import OperationContext
 from .disk_config import parse_disk
-from .inventory import GuestFile
+from .inventory import GuestFile, GuestKind
 from .pending import apply_pending
 from .unused import own_disks
-from .volume_access import uses_of
-from .volume_references import format_uses
 
 FINISH_TEMPLATE = "finish-template"
 
@@ -39,8 +38,7 @@ async def check_template_change(host: OperationContext, file: GuestFile, *, is_t
     if await host.is_ha_managed(file):
         raise Refused(f"guest {file.vmid} is managed by HA", remedy=f"run 'kvorum ha remove {file.sid}' first")
     for volid in volumes:
-        if others := [use for use in await uses_of(host, storages, volid) if use.vmid != file.vmid]:
-            raise Refused(f"{volid} is also used by guest {format_uses(others)}", remedy="detach it there first")
+        await storages.require_unused(volid, "made a base volume", by=file.vmid, allow_clones=storages.is_base(volid))
 
 
 async def make_template(host: OperationContext, handle: TaskHandle, vmid: Vmid) -> None:
@@ -48,6 +46,8 @@ async def make_template(host: OperationContext, handle: TaskHandle, vmid: Vmid) 
     async with host.queue.turn(vmid, "template", timeout_s=TASK_QUEUE_TIMEOUT_S):
         file = await host.own_unlocked(vmid, handle)
         await check_template_change(host, file, is_template=True)
+        for volid in _attached(file).values() if file.kind is GuestKind.container else ():
+            await replay_journal(await host.storages(), volid)
         handle.commit()
         handle.leave(_continuation(vmid))
         await convert_disks(
@@ -60,7 +60,7 @@ async def convert_disks(host: OperationContext, handle: TaskHandle, file: GuestF
     handle.leave(_continuation(file.vmid))
     file, storages = await apply_pending(host, handle, file), await host.storages()
     for key, volid in _attached(file).items():
-        if not storages.is_base(volid) and (base := await storages.make_base(volid)) != volid:
+        if not storages.is_base(volid) and (base := await storages.make_base(volid, by=file.vmid)) != volid:
             value = parse_disk(key, file.config[key]).at(base).render()
             file = await host.change(file, partial(GuestConfig.set, key=key, value=value), reason="make template")
             handle.log(f"{key} is now {base}")

@@ -4,8 +4,10 @@
 template creates a container file system. Existing volumes are used unchanged.
 """
 
-from collections.abc import Mapping, Sequence
+import re
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
+from pathlib import Path
 
 from agent.cloudinit.image import DRIVE_BYTES
 from agent.hypervisors.kvm import domain_firmware
@@ -25,6 +27,8 @@ from .volume_access import free_if_unreferenced
 
 FREE_VOLUME = "free-volume"
 SECTOR_BYTES = 512
+# QEMU cannot open a raw image for direct I/O unless its size is a multiple of the host's sector size.
+ALIGNMENT_BYTES = 4096
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,8 +111,11 @@ async def make_volumes(
     storages = await host.storages()
     for wish in wishes:
         size_bytes = wish.size_bytes
+        attached = await _attached_paths(host) if wish.import_from.startswith("/") else ()
         if wish.import_from:
-            size_bytes = max(size_bytes, await image_size(storages, wish.import_from))
+            size_bytes = max(size_bytes, await image_size(storages, wish.import_from, attached))
+        if wish.disk.key not in (domain_firmware.EFI_DISK, domain_firmware.TPM_STATE):
+            size_bytes = -(-size_bytes // ALIGNMENT_BYTES) * ALIGNMENT_BYTES
         name = storages.volume_name(wish.storage, vmid, wish.label, wish.format) if wish.label else ""
         volid = Volid(f"{wish.storage}:{name}")
         if not name or not await storages.exists(volid):
@@ -124,7 +131,7 @@ async def make_volumes(
             )
         if wish.import_from:
             async with host.queue.at_storage(wish.storage, f"import for guest {vmid}", use=AccessMode.copy):
-                await _import(handle, storages, wish, volid)
+                await _import(handle, storages, wish, volid, attached)
         elif wish.disk.key == domain_firmware.EFI_DISK and not storages.type_of(wish.storage).is_zeroed:
             # The space may hold a deleted VM's variable store, which the first start would adopt.
             await transfer.clear(storages, volid)
@@ -211,14 +218,22 @@ def undo_by_freeing(host: OperationContext, handle: TaskHandle) -> Announce:
     return announce
 
 
-async def image_size(storages: Storages, source: str) -> int:
+async def _attached_paths(host: OperationContext) -> set[Path]:
+    """Return the host paths that this node's guests name, in any section of their configs."""
+    files = await host.inventory.of_node(host.node())
+    return {Path(path) for file in files for path in re.findall(r"(?:: *|=)(/[^,\n]+)", file.text)}
+
+
+async def image_size(storages: Storages, source: str, attached: Collection[Path] = ()) -> int:
     """Return an image's virtual size in bytes. Raises NotFound, Refused, or CommandFailed for an invalid image."""
-    async with open_import(storages, source) as image:
+    async with open_import(storages, source, attached) as image:
         return -(-(await images.inspect(*image)).virtual_size // SECTOR_BYTES) * SECTOR_BYTES
 
 
-async def _import(handle: TaskHandle, storages: Storages, wish: VolumeSpec, volid: Volid) -> None:
+async def _import(
+    handle: TaskHandle, storages: Storages, wish: VolumeSpec, volid: Volid, attached: Collection[Path]
+) -> None:
     """Copy an image into the volume, preserving sparseness. A larger volume keeps its size."""
     handle.progress(0.0, f"import {wish.import_from}")
-    async with open_import(storages, wish.import_from) as image:
+    async with open_import(storages, wish.import_from, attached) as image:
         await transfer.fill(storages, *image, volid, progress=handle.progress)

@@ -5,6 +5,7 @@
 
 import asyncio
 import contextlib
+import os
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
@@ -20,6 +21,7 @@ from agent.hypervisors.kvm.domain_xml import domain_name
 from agent.hypervisors.kvm.driver import GuestEvent, LifecycleChange
 from agent.migration.streams import ByteStream
 from agent.rpc.errors import unreachable
+from agent.storage.trees import TreeSummary
 from kvorum.errors import NotFound, TaskFailed, Unreachable
 from kvorum.ids import NodeName, NodeUid, Vmid, Volid, guest_resource, node_resource
 from kvorum.node import Pki
@@ -29,7 +31,7 @@ from . import domain_log, libvirt_job, relays, tunnel
 from .cpu import NodeCpu
 from .settings import MigrationSettings
 from .source import FinishResult, PreparedTarget, TransferSession
-from .volume_stream import Chunk, CopyPass, Listing, Unchanged
+from .volume_stream import Chunk, CopyPass, CopyResult, Listing, Unchanged
 from .volumes import MigrationDiskSpec
 
 PREPARE_TIMEOUT_S = 120.0
@@ -82,6 +84,7 @@ class RemoteTarget:
             disk_xml=dict(answer.disk_xml),
             sizes=dict(answer.sizes),
             is_zeroed=answer.zeroed,
+            checks_copies=answer.checks_copies,
         )
 
     async def _prepare(self, request: Any) -> Any:
@@ -107,15 +110,16 @@ class RemoteTarget:
         request = migration_pb2.AbortMigrationRequest(migration_id=migration_id)
         await self._call("AbortMigration", request, timeout_s=ABORT_TIMEOUT_S)
 
-    async def check(self, vmid: Vmid, disks: Sequence[MigrationDiskSpec], network: str) -> None:
+    async def check(self, vmid: Vmid, disks: Sequence[MigrationDiskSpec], network: str) -> bool:
         request = migration_pb2.CheckMigrationRequest(vmid=vmid, disks=map(_disk_copy, disks), network=network)
         stub: Any = migration_pb2_grpc.MigrationServiceStub(self._reach())
         try:
-            await stub.CheckMigration(request, timeout=FINISH_TIMEOUT_S)
+            return bool((await stub.CheckMigration(request, timeout=FINISH_TIMEOUT_S)).checks_copies)
         except grpc.aio.AioRpcError as error:
             # An older target checks the guest only when the migration starts.
             if error.code() is not grpc.StatusCode.UNIMPLEMENTED:
                 raise unreachable(error, self._node) from error
+        return False
 
     async def describe_cpu(self, is_emulated: bool) -> NodeCpu | None:
         stub: Any = migration_pb2_grpc.MigrationServiceStub(self._reach())
@@ -132,7 +136,9 @@ class RemoteTarget:
                     raise unreachable(error, self._node) from error
         return NodeCpu(found.accelerator, found.model, frozenset(found.features), frozenset(found.usable_models))
 
-    async def send_volume(self, migration_id: str, volid: Volid, chunks: AsyncIterator[Chunk], step: CopyPass) -> None:
+    async def send_volume(
+        self, migration_id: str, volid: Volid, chunks: AsyncIterator[Chunk], step: CopyPass
+    ) -> CopyResult | None:
         stub: Any = migration_pb2_grpc.MigrationServiceStub(self._reach())
         call, message = stub.SendMigrationVolume(timeout=libvirt_job.LIMIT_S), migration_pb2.SendMigrationVolumeRequest
         try:
@@ -146,17 +152,30 @@ class RemoteTarget:
                         partial=step.is_partial,
                         snapshot=step.snapshot,
                         raw=step.is_raw,
+                        size_bytes=step.size_bytes,
+                        numeric_acls=step.has_numeric_acls,
+                        subvolumes=[
+                            migration_pb2.NestedSubvolume(path=os.fsencode(path), read_only=is_read_only)
+                            for path, is_read_only in step.nested.items()
+                        ],
+                        summarize=step.wants_summary,
                     )
                 )
                 async for chunk in chunks:
                     await call.write(_chunk_message(chunk))
                 await call.write(message(complete=True))
                 await call.done_writing()
-            await call
+            response = await call
         except grpc.aio.AioRpcError as error:
             raise unreachable(error, self._node) from error
         finally:
             call.cancel()
+        if response.HasField("tree"):
+            tree = response.tree
+            return CopyResult(
+                response.size_bytes, TreeSummary(tree.entries, tree.size_bytes, tree.attributes, tree.checksum)
+            )
+        return CopyResult(response.size_bytes) if response.size_bytes else None
 
     async def start(self, vmid: Vmid) -> None:
         request = guest_pb2.StartGuestRequest(name=guest_resource(vmid))
@@ -220,6 +239,8 @@ def _disk_copy(offer: MigrationDiskSpec) -> migration_pb2.DiskCopy:
         storage=offer.storage,
         has_snapshots=offer.has_snapshots,
         base=offer.is_base,
+        snapshot_sizes=offer.snapshot_sizes,
+        has_subvolumes=offer.has_subvolumes,
     )
 
 

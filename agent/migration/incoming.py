@@ -1,6 +1,7 @@
 """The target's checks, and the allocation and reception of volumes."""
 
 import contextlib
+import itertools
 import json
 import secrets
 from collections.abc import AsyncIterator, Sequence
@@ -17,11 +18,12 @@ from agent.hypervisors.driver import Volume
 from agent.hypervisors.kvm.disk_source import disk_type, source_element
 from agent.hypervisors.kvm.elements import element
 from agent.replication.selection import replicated_volumes
-from agent.storage import Storages
+from agent.storage import Storages, images, transfer, trees
 from agent.storage.driver import SnapshotMethod
 from agent.storage.filesystem import mounted
+from agent.storage.naming import ImageFormat
 from agent.storage.nbd_server import raw_content
-from agent.storage.sources import local_path
+from agent.storage.sources import FileSource, local_path
 from agent.tasks.queue_state import AccessMode
 from kvorum.errors import AlreadyExists, KvorumError, NotFound, Refused
 from kvorum.ids import Vmid, Volid, parse_volid
@@ -29,7 +31,7 @@ from kvorum.preflight import preflight
 
 from .records import MigrationRecords
 from .settings import check_network
-from .volume_stream import Chunk, CopyPass, write_directory, write_image
+from .volume_stream import Chunk, CopyPass, CopyResult, write_directory, write_image
 from .volumes import MigrationDiskSpec, is_archive
 
 # Kept short because the source is waiting for the response.
@@ -57,7 +59,7 @@ async def check_guest(host: OperationContext, file: GuestFile, offers: Sequence[
     ]
     for offer in offers:
         try:
-            _placement(storages, file, offer)
+            await _placement(storages, file, offer)
         except KvorumError as error:
             found.append(f"{offer.key}: {error.message}")
     if found:
@@ -65,8 +67,8 @@ async def check_guest(host: OperationContext, file: GuestFile, offers: Sequence[
     return bool(replicated)
 
 
-def _placement(storages: Storages, file: GuestFile, offer: MigrationDiskSpec) -> tuple[str, str]:
-    """Return the storage and format of a volume's copy."""
+async def _placement(storages: Storages, file: GuestFile, offer: MigrationDiskSpec) -> tuple[str, str, int]:
+    """Return the storage, format and first size of a volume's copy. Raises Refused if it would not be faithful."""
     storage = offer.storage or parse_volid(offer.volid)[0]
     image_format = storages.pick_format(storage, content_of(file.kind), offer.format)
     if offer.format == "subvol" and image_format != "subvol" and not offer.size_bytes:
@@ -76,15 +78,24 @@ def _placement(storages: Storages, file: GuestFile, offer: MigrationDiskSpec) ->
         example = Volid(f"{storage}:{storages.volume_name(storage, file.vmid, 'disk-0', image_format)}")
         if storages.snapshot_method(example) is SnapshotMethod.none:
             raise Refused(f"storage '{storage}' does not support snapshots, so they would be lost")
-    return storage, image_format
+        if offer.snapshot_sizes and image_format != "subvol" and not isinstance(storages.locate(example), FileSource):
+            if any(old > new for old, new in itertools.pairwise((*offer.snapshot_sizes, offer.size_bytes))):
+                raise Refused(
+                    f"{offer.volid} is or was smaller than an earlier snapshot, and storage '{storage}' cannot shrink "
+                    "a volume; delete that snapshot, or use a file storage"
+                )
+            return storage, image_format, offer.snapshot_sizes[0]
+    if offer.has_subvolumes:
+        await transfer.require_subvolume_support(storages, offer.volid, storage, image_format)
+    return storage, image_format, offer.size_bytes
 
 
 async def allocate_copy(host: OperationContext, storages: Storages, file: GuestFile, offer: MigrationDiskSpec) -> Volid:
     """Allocate the volume for a copy, keeping its label (`disk-0`, `cloudinit`) if that is free."""
-    storage, image_format = _placement(storages, file, offer)
+    storage, image_format, size_bytes = await _placement(storages, file, offer)
     label = offer.volid.rpartition(":")[2].rpartition("/")[2].split("-", 2)[-1].removesuffix(f".{offer.format}")
     name = storages.volume_name(storage, file.vmid, label, image_format)
-    arguments, kind = (storage, file.vmid, offer.size_bytes, image_format), content_of(file.kind)
+    arguments, kind = (storage, file.vmid, size_bytes, image_format), content_of(file.kind)
     what = f"new volume of guest {file.vmid}"
     async with host.queue.at_storage(storage, what, use=AccessMode.allocate, timeout_s=ALLOCATE_QUEUE_S):
         if label == "cloudinit":
@@ -125,7 +136,7 @@ async def receive_volume(
     chunks: AsyncIterator[Chunk],
     *,
     step: CopyPass,
-) -> None:
+) -> CopyResult:
     """Write one pass to the volume that was allocated for `source`. `chunks` must raise if the stream is incomplete."""
     missing = NotFound(f"migration {migration_id} does not expect {source}")
     if (arrival := records.arrival(migration_id)) is None:
@@ -135,11 +146,20 @@ async def receive_volume(
         if arrival is None or source not in arrival.streamed or source in arrival.received:
             raise missing
         storages, volid = await host.storages(), Volid(arrival.renamed[source])
+        tree = None
         try:
             if is_archive(arrival.streamed[source], storages.format(volid)):
                 async with mounted(storages, volid) as path:
-                    await write_directory(path, chunks, is_update=step.is_update)
+                    await write_directory(
+                        path,
+                        chunks,
+                        is_update=step.is_update,
+                        nested=step.nested,
+                        has_numeric_acls=step.has_numeric_acls,
+                    )
+                    tree = await trees.summarize(path) if step.wants_summary else None
             elif step.is_raw:
+                await _set_size(storages, volid, step.size_bytes)
                 async with raw_content(storages, volid, is_writable=True) as path:
                     await write_image(path, chunks, is_update=step.is_update, is_thin=await storages.is_zeroed(volid))
             else:
@@ -147,11 +167,25 @@ async def receive_volume(
                     await write_image(local_path(opened), chunks, is_update=step.is_update)
         except OSError as error:
             raise Refused(f"cannot write {volid} on {host.node()}: {error.strerror}") from error
+        result = CopyResult(await storages.size(volid), tree)
         if step.snapshot:
             await storages.create_snapshot(volid, step.snapshot)
         if step.is_partial:
-            return
+            return result
         if source in arrival.bases:
             volid = await storages.make_base(volid)
         renamed, received = {**arrival.renamed, source: volid}, [*arrival.received, source]
         records.save(msgspec.structs.replace(arrival, renamed=renamed, received=received))
+        return result
+
+
+async def _set_size(storages: Storages, volid: Volid, size_bytes: int) -> None:
+    """Give an incomplete copy the size of its next pass. A block device that is larger has only been rounded up."""
+    if not size_bytes or size_bytes == (before := await storages.size(volid)):
+        return
+    source, image_format = storages.locate(volid), ImageFormat(storages.format(volid))
+    if not isinstance(source, FileSource):
+        await storages.resize(volid, max(size_bytes, before))
+    # A raw file takes the length of its stream.
+    elif image_format is not ImageFormat.raw:
+        await images.resize(source.path, size_bytes, image_format, may_shrink=True)

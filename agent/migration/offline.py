@@ -54,7 +54,6 @@ async def move_stopped(
     """Move the guest and leave it stopped. The caller holds its queue slot, which keeps recovery away."""
     target, host = context.target(spec.target), context.host
     offers, prepared, departure = await prepare_target(context, handle, file, plan, spec)
-    require_support(spec, offers, prepared)
     is_restart, is_stopping = plan.mode is MigrationMode.restart, False
     if is_restart:
         starter = None if await host.is_ha_managed(file) else target
@@ -67,6 +66,7 @@ async def move_stopped(
     if offers:
         context.records.save(departure)
         handle.undo(lambda: _undo_copy(context, departure))
+    await require_support(host, spec, offers, prepared)
     senders = [volume_sender(context, handle, offer, spec, prepared) for offer in offers]
     if is_restart:
         senders = await _precopy(file, senders)

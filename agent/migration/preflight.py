@@ -16,6 +16,7 @@ from agent.guests.migration_lock import released
 from agent.hypervisors.driver import RunState
 from kvorum.config import GuestConfig
 from kvorum.config.lines import read_lines
+from kvorum.config.options import is_enabled
 from kvorum.errors import InvalidInput, Refused
 from kvorum.ids import NodeName, Vmid, Volid, parse_volid
 from kvorum.preflight import NodeFacts, preflight
@@ -97,6 +98,8 @@ def plan_migration(
             f"guest {file.vmid} has local disks on {file.node}: {names}",
             remedy="migrate with --with-local-disks to copy them",
         )
+    # libvirt does not mirror a read-only disk. It cannot change, so the agents copy it beforehand.
+    copied = [disk for disk in copied if not is_enabled(disk.properties, "ro")]
     streamed = [disk for volid, disk in local.items() if all(volid != one.volid for one in copied)]
     return MigrationPlan(mode, tuple(copied), tuple(shared), tuple(streamed), tuple(replicated))
 
@@ -142,6 +145,11 @@ def _obstacles(file: GuestFile, mode: MigrationMode, local: Mapping[Volid, Disk]
     ]
     if mode is MigrationMode.live:
         found += [f"{key}: a PCI device cannot migrate live" for key in file.config if key.startswith("hostpci")]
+        found += [
+            f"{disk.key}: the temporary changes of a disk with snapshot=1 cannot migrate live"
+            for disk in used_disks(file.config, file.kind)
+            if is_enabled(disk.properties, "snapshot") and not is_enabled(disk.properties, "ro") and not disk.is_cdrom
+        ]
     return found
 
 

@@ -52,8 +52,8 @@ from .records import MigrationRecords, OutgoingMigration
 from .settings import MigrationSettings
 from .slots import MigrationSlots
 from .state_machine import MOVE_LIMIT_S, CopyState
-from .volume_stream import Chunk, CopyPass
-from .volumes import MigrationDiskSpec, VolumeSender, describe_volumes
+from .volume_stream import Chunk, CopyPass, CopyResult
+from .volumes import MigrationDiskSpec, VolumeSender, describe_volumes, require_basic_volumes
 
 log = logging.getLogger(__name__)
 
@@ -87,6 +87,8 @@ class PreparedTarget:
     sizes: Mapping[str, int] = field(default_factory=dict)
     # The volumes that QEMU mirrors to read as zeros wherever nothing is written.
     is_zeroed: bool = False
+    # The target keeps snapshot sizes, nested subvolumes and all attributes, and describes each copy.
+    checks_copies: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,12 +112,12 @@ class TargetAgent(CpuSource, Protocol):
         kind: GuestKind,
         network: str = "",
     ) -> PreparedTarget: ...
-    async def check(self, vmid: Vmid, disks: Sequence[MigrationDiskSpec], network: str) -> None:
-        """Run the checks of `prepare` without allocating anything."""
+    async def check(self, vmid: Vmid, disks: Sequence[MigrationDiskSpec], network: str) -> bool:
+        """Run the checks of `prepare` without allocating anything, and return `checks_copies`."""
 
     async def send_volume(
         self, migration_id: str, volid: Volid, chunks: AsyncIterator[Chunk], step: CopyPass
-    ) -> None: ...
+    ) -> CopyResult | None: ...
     async def send_back(self, vmid: Vmid, node: NodeName, storage_map: str) -> None:
         """Migrate a stopped guest from the target to `node` and wait for the result."""
 
@@ -214,12 +216,13 @@ async def move_live(
     try:
         handle.undo(lambda: roll_back_migration(context, target, departure))
         require_marks(file.vmid, spec.target, has_marks=prepared.has_marks)
-        require_support(spec, offers, prepared)
+        await require_support(context.host, spec, offers, prepared)
         if spec.network and not prepared.has_volumes:
             handle.warn(f"{spec.target} runs an older version, so the cluster network is used")
         context.records.save(departure)
-        file = await _match_sizes(context.host, handle, file, offers, prepared)
-        await _send_volumes(context, handle, offers, spec, prepared)
+        _require_same_efi_size(offers, prepared)
+        sizes = await _send_volumes(context, handle, offers, spec, prepared)
+        file = await _match_sizes(context.host, handle, file, offers, sizes)
         ports = ", ".join(str(port) for port in (prepared.memory_port, prepared.disk_port) if port)
         handle.log(f"{spec.target} is listening on {prepared.address}, port {ports}")
         file = await _mark_pending(context.host, file, departure.migration_id)
@@ -315,10 +318,23 @@ async def prepare_target(
     return offers, prepared, departure
 
 
-def require_support(spec: MigrationSpec, offers: Sequence[MigrationDiskSpec], prepared: PreparedTarget) -> None:
+async def require_support(
+    host: OperationContext, spec: MigrationSpec, offers: Sequence[MigrationDiskSpec], prepared: PreparedTarget
+) -> None:
     """Raise Refused if the target is too old for part of the request, which it has then ignored."""
     if not prepared.has_volumes and (spec.storage_map or any(one.is_streamed or one.has_snapshots for one in offers)):
         raise Refused(f"{spec.target} runs a version that cannot receive these volumes", remedy="upgrade it first")
+    if not prepared.checks_copies:
+        await require_basic_volumes(await host.storages(), offers, spec.target)
+
+
+def _require_same_efi_size(offers: Sequence[MigrationDiskSpec], prepared: PreparedTarget) -> None:
+    for offer in offers:
+        if offer.key == "efidisk0" and prepared.sizes.get(offer.volid, 0) > offer.size_bytes:
+            raise Refused(
+                f"efidisk0 would grow on storage '{offer.storage}', which is not possible while the VM runs",
+                remedy="shut the VM down first",
+            )
 
 
 async def _match_sizes(
@@ -326,18 +342,12 @@ async def _match_sizes(
     handle: TaskHandle,
     file: GuestFile,
     offers: Sequence[MigrationDiskSpec],
-    prepared: PreparedTarget,
+    sizes: Mapping[str, int],
 ) -> GuestFile:
     """Grow the disks whose size the target has rounded up, because QEMU copies only between equal sizes."""
-    larger = {one.key: one for one in offers if prepared.sizes.get(one.volid, 0) > one.size_bytes}
-    if efi := larger.get("efidisk0"):
-        raise Refused(
-            f"efidisk0 would grow on storage '{efi.storage}', which is not possible while the VM runs",
-            remedy="shut the VM down first",
-        )
-    for key, offer in larger.items():
-        if not offer.is_streamed:
-            file = await grow_for_mirror(host, handle, file, key, prepared.sizes[offer.volid])
+    for offer in offers:
+        if not offer.is_streamed and sizes.get(offer.volid, 0) > offer.size_bytes:
+            file = await grow_for_mirror(host, handle, file, offer.key, sizes[offer.volid])
     return file
 
 
@@ -347,19 +357,32 @@ async def _send_volumes(
     offers: Sequence[MigrationDiskSpec],
     spec: MigrationSpec,
     prepared: PreparedTarget,
-) -> None:
-    """Send what QEMU does not: a running VM's other volumes, and the snapshots of its disks."""
+) -> dict[str, int]:
+    """Send what QEMU does not: a running VM's other volumes, and the snapshots of its disks. Return the target's sizes."""
+    sizes = dict(prepared.sizes)
     for offer in offers:
         if offer.needs_stream(is_live=True):
             sender = volume_sender(context, handle, offer, spec, prepared)
-            await (sender.prepare_mirror() if offer.is_sent_by_qemu(is_live=True) else sender.finish())
+            if not offer.is_sent_by_qemu(is_live=True):
+                await sender.finish()
+            elif size := await sender.prepare_mirror():
+                sizes[offer.volid] = size
+    return sizes
 
 
 def volume_sender(
     context: SourceContext, handle: TaskHandle, offer: MigrationDiskSpec, spec: MigrationSpec, prepared: PreparedTarget
 ) -> VolumeSender:
     transmit = partial(context.target(spec.target).send_volume, prepared.migration_id, offer.volid)
-    return VolumeSender(context.host, handle, offer, prepared.formats[offer.volid], transmit, spec.bandwidth_limit)
+    return VolumeSender(
+        context.host,
+        handle,
+        offer,
+        prepared.formats[offer.volid],
+        transmit,
+        spec.bandwidth_limit,
+        prepared.checks_copies,
+    )
 
 
 async def _transfer(
@@ -568,8 +591,10 @@ async def clean_up_source(
             await driver.stop(vmid)
         storages = await context.host.storages()
         for volid in departure.copied:
-            await storages.free(Volid(volid))
-            log_line(f"freed {volid} on {context.host.node()}")
+            try:
+                await storages.free(Volid(volid))
+            except KvorumError as error:
+                log_line(f"keeping {volid} on {context.host.node()}: {error.message}")
         await driver.forget(vmid)
     except KvorumError as error:
         log_line(f"cannot clean up guest {vmid} on {context.host.node()}: {error.message}")

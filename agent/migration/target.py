@@ -22,6 +22,7 @@ from agent.guests.power import check_lease
 from agent.guests.volume_activation import activate_guest
 from agent.hypervisors.driver import Guest, RunState
 from agent.migration.ports import PortPool, read_listening
+from agent.storage.users import VolumeInUse
 from kvorum.config import GuestConfig
 from kvorum.errors import Fenced, KvorumError, NoQuorum, NotFound, Refused, Timeout, Unreachable
 from kvorum.ids import NodeName, Vmid, Volid
@@ -114,7 +115,7 @@ async def prepare(context: TargetContext, guest: IncomingGuest) -> PreparedTarge
         file = replace(file, text=guest.config)
         uses_replica = await check_guest(host, file, guest.disks)
         if not guest.is_live and not guest.disks:
-            return PreparedTarget(migration_id="", has_volumes=True)
+            return PreparedTarget(migration_id="", has_volumes=True, checks_copies=True)
         if (await host.drivers[guest.kind].observe(guest.vmid)).state is not RunState.stopped:
             raise Refused(
                 f"a guest with ID {guest.vmid} is already running on {host.node()}",
@@ -180,6 +181,7 @@ async def _allocate_resources(
         disk_xml=disks,
         sizes=sizes,
         is_zeroed=is_zeroed,
+        checks_copies=True,
     )
 
 
@@ -373,8 +375,8 @@ async def discard(context: TargetContext, arrival: IncomingMigration) -> None:
     storages = await context.host.storages()
     # If this node may have owned the guest, these volumes may hold its latest data, even if HA has since moved it on.
     for volid in () if arrival.generation or arrival.has_source_ended else arrival.renamed.values():
-        with contextlib.suppress(NotFound):
-            await storages.free(Volid(volid))
+        with contextlib.suppress(NotFound, VolumeInUse):
+            await storages.free(Volid(volid), needs_quorum=False)
     with contextlib.suppress(KvorumError):
         await driver.forget(vmid)
     context.records.remove(arrival)

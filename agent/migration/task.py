@@ -22,7 +22,7 @@ from .offline import move_stopped
 from .preflight import MigrationMode, MigrationPlan, MigrationSpec, plan_migration
 from .settings import MigrationSettings, for_guest, parse_settings
 from .source import SourceContext, move_live, unlock
-from .volumes import describe_volumes
+from .volumes import describe_volumes, require_basic_volumes
 
 # Short enough to fit in the request that asks for the cancellation.
 CANCEL_WAIT_S = 8.0
@@ -45,7 +45,9 @@ async def check_migration(source: SourceContext, file: GuestFile, spec: Migratio
     network = (spec.network or (await load_settings(source.host)).network) if plan.mode is MigrationMode.live else ""
     if plan.mode is MigrationMode.live:
         await require_compatible(source.host, file.vmid, spec.target, source.target(spec.target))
-    await source.target(spec.target).check(file.vmid, await describe_volumes(file, plan, spec, storages), network)
+    offers = await describe_volumes(file, plan, spec, storages)
+    if not await source.target(spec.target).check(file.vmid, offers, network):
+        await require_basic_volumes(storages, offers, spec.target)
     return plan
 
 

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+from agent.storage import subvolumes, trees
 from kvorum.errors import InvalidInput, Refused
 
 KEEP_NOTHING = b".\0\0"
@@ -25,11 +26,11 @@ class TreeChanges:
 
 def find_changes(root: Path, since_ns: int) -> TreeChanges:
     """Scan a tree that nothing modifies any more. Blocks. Raises OSError."""
-    top = root.stat()
+    top, is_btrfs = root.stat(), subvolumes.is_on_btrfs(root)
     base, pending = bytes(root) + b"/", [(b".", top.st_ctime_ns >= since_ns, False)]
     # `replaced` entries are deleted from the copy and sent again, together with the `nested` ones below them.
     listed, replaced, nested = set[bytes](), set[bytes](), set[bytes]()
-    links = defaultdict[int, list[bytes]](list)
+    links = defaultdict[tuple[int, int], list[bytes]](list)
     while pending:
         directory, has_changed, is_replaced = pending.pop()
         if has_changed and not is_replaced:
@@ -41,15 +42,17 @@ def find_changes(root: Path, since_ns: int) -> TreeChanges:
                 info.st_ctime_ns >= since_ns or stat.S_ISSOCK(info.st_mode),
                 stat.S_ISDIR(info.st_mode),
             )
+            # A snapshot keeps the times of its source, so it may be new without showing it.
+            is_new |= is_btrfs and has_changed and info.st_ino == subvolumes.ROOT_INODE
             if is_replaced:
                 nested.add(path)
             # A moved directory keeps the times of its content. Only the move's effect on it and its parent shows.
             elif is_new and (has_changed or not is_directory):
                 replaced.add(path)
-            if is_directory and info.st_dev == top.st_dev:
+            if is_directory and (is_btrfs or info.st_dev == top.st_dev):
                 pending.append((path, is_new, is_replaced or path in replaced))
             elif info.st_nlink > 1 and not is_directory:
-                links[info.st_ino].append(path)
+                links[info.st_dev, info.st_ino].append(path)
     # tar keeps a hard link only if both names are in one archive.
     for paths in links.values():
         if any(path in replaced or path in nested for path in paths):
@@ -77,12 +80,16 @@ def prepare_update(root: Path, listing: bytes) -> Iterator[Path]:
             raise Refused(f"the first copy lacks {f'{place}/{min(missing)}'[:200]!r}", remedy="migrate again")
         # The archive restores both. tar cannot remove attributes, and overlooks an inherited setgid bit.
         directory.chmod(directory.stat().st_mode & 0o7777 & ~stat.S_ISGID)
-        for attribute in os.listxattr(directory):
-            if attribute.startswith("user."):
-                os.removexattr(directory, attribute)
+        clear_attributes(directory)
         for entry in (directory / name for name in present - set(kept)):
             if not _is_empty_lost_and_found(entry, place):
                 yield entry
+
+
+def clear_attributes(directory: Path) -> None:
+    """Remove a directory's extended attributes, including a default ACL that new entries would inherit. Blocks."""
+    for attribute in trees.attribute_names(directory):
+        os.removexattr(directory, attribute)
 
 
 def _is_empty_lost_and_found(entry: Path, parent: str) -> bool:

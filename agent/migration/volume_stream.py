@@ -14,18 +14,18 @@ import stat
 import tempfile
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import BinaryIO
 
 from agent.host.commands import run
 from agent.host.disk_io import NbdDisk
-from agent.storage import images
+from agent.storage import images, subvolumes, trees
 from agent.storage.filesystem import TAR_OPTIONS
 from kvorum.errors import CommandFailed, InvalidInput
 
-from .tree_changes import KEEP_NOTHING, find_changes, prepare_update
+from .tree_changes import KEEP_NOTHING, clear_attributes, find_changes, prepare_update
 
 CHUNK_BYTES = 1024**2
 # Zeros are detected in blocks of this size.
@@ -68,6 +68,20 @@ class CopyPass:
     snapshot: str = ""
     # The stream is the disk as its guest sees it, not the image file.
     is_raw: bool = False
+    # With `is_raw`: the size that the volume takes first. 0 keeps it.
+    size_bytes: int = 0
+    # The archive has ACLs as extended attributes. tar's own form names users, whose IDs differ between nodes.
+    has_numeric_acls: bool = False
+    nested: subvolumes.Nested = field(default_factory=dict)
+    wants_summary: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class CopyResult:
+    """The target's description of its copy after a pass."""
+
+    size_bytes: int
+    tree: trees.TreeSummary | None = None
 
 
 def length(chunk: Chunk) -> int:
@@ -277,27 +291,43 @@ class DirectoryReader:
 
 
 async def _archive(path: Path, members: list[str], ok_codes: Collection[int] = (0,)) -> AsyncGenerator[bytes, None]:
+    boundary = await asyncio.to_thread(trees.boundary_options, path)
     reader, writer = _pipe()
     # `run` captures stdout, so the pipe is passed as stdin and tar reopens it for writing.
-    arguments: list[str | Path] = ["--create", "--file=/dev/stdin", "--one-file-system", "-C", path, *members]
+    arguments: list[str | Path] = ["--create", "--file=/dev/stdin", *boundary, "-C", path, *members]
     async with _tar(arguments, writer, reader, ok_codes) as tar:
         while data := await asyncio.to_thread(reader.read, CHUNK_BYTES):
             yield data
         await tar
 
 
-async def write_directory(path: Path, chunks: AsyncIterator[Chunk], *, is_update: bool = False) -> None:
+async def write_directory(
+    path: Path,
+    chunks: AsyncIterator[Chunk],
+    *,
+    is_update: bool = False,
+    nested: subvolumes.Nested | None = None,
+    has_numeric_acls: bool = True,
+) -> None:
     """Extract an archive into an empty directory, or update an earlier copy."""
+    # tar reports a missing directory.
+    with contextlib.suppress(FileNotFoundError):
+        await asyncio.to_thread(subvolumes.unprotect if is_update else clear_attributes, path)
     listing, chunk = bytearray(), await anext(chunks, None)
     while is_update and isinstance(chunk, Listing):
         listing += chunk.data
         chunk = await anext(chunks, None)
     # This also removes each symlink that the archive could otherwise write through.
     if outdated := await asyncio.to_thread(lambda: b"\0".join(map(bytes, prepare_update(path, bytes(listing))))):
-        await run(["xargs", "--null", "rm", "-rf", "--one-file-system", "--"], input=outdated, timeout_s=_TAR_LIMIT_S)
+        boundary = await asyncio.to_thread(trees.boundary_options, path)
+        await run(["xargs", "--null", "rm", "-rf", *boundary, "--"], input=outdated, timeout_s=_TAR_LIMIT_S)
+    await subvolumes.create(path, nested or {})
     reader, writer = _pipe()
     arguments: list[str | Path] = ["--extract", "--file=-", "--preserve-permissions", "--ignore-zeros", "-C", path]
-    async with _tar([*arguments, *(["--delay-directory-restore"] if is_update else [])], reader, writer) as tar:
+    # A directory gets its default ACL last, or the entries that follow would inherit it.
+    arguments += ["--delay-directory-restore"] if is_update else []
+    arguments += ["--no-acls"] if has_numeric_acls else []
+    async with _tar(arguments, reader, writer) as tar:
         try:
             while chunk is not None:
                 if not isinstance(chunk, bytes):
@@ -309,6 +339,7 @@ async def write_directory(path: Path, chunks: AsyncIterator[Chunk], *, is_update
             await tar  # raises tar's more specific error
             raise
         await tar
+    await asyncio.to_thread(subvolumes.protect, path, nested or {})
     await run(["sync", "--file-system", path], timeout_s=_TAR_LIMIT_S)
 
 

@@ -12,6 +12,7 @@ from agent.guests.clone import (
     REMOVE_CLONED_FIREWALL,
     ClonePlan,
     CloneSpec,
+    check_copies,
     clone_guest,
     plan_clone,
     remove_cloned_firewall,
@@ -68,6 +69,7 @@ class CloneService(GuestRpcService, clone_pb2_grpc.CloneServiceServicer):
         target = parse_node_resource(request.target_node, field="target") if request.target_node else file.node
         if problem := (await self._targets(file, plan)).get(target, f"node '{target}' does not exist"):
             raise InvalidInput(f"cannot clone to {target}: {problem}", field="target")
+        await check_copies(file, spec, plan, await self._host.storages())
         new = await checked_reservation(self._host, vmid, file.kind, request.pool)
         if request.validate_only:
             return pb.CloneGuestResponse()

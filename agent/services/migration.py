@@ -2,6 +2,8 @@
 
 import asyncio
 import contextlib
+import dataclasses
+import os
 from collections.abc import AsyncIterator, Iterable, Iterator
 from typing import Any
 
@@ -63,6 +65,7 @@ class MigrationService(migration_pb2_grpc.MigrationServiceServicer):
             disk_xml=made.disk_xml,
             sizes=made.sizes,
             zeroed=made.is_zeroed,
+            checks_copies=made.checks_copies,
         )
 
     async def CheckMigration(self, request: pb.CheckMigrationRequest, context: Any) -> pb.CheckMigrationResponse:  # noqa: N802
@@ -70,7 +73,7 @@ class MigrationService(migration_pb2_grpc.MigrationServiceServicer):
         await incoming.check_guest(self._target.host, file, _offers(request.disks))
         if request.network:
             await incoming.address_in(request.network)
-        return pb.CheckMigrationResponse()
+        return pb.CheckMigrationResponse(checks_copies=True)
 
     async def GetMigrationCpu(self, request: pb.GetMigrationCpuRequest, context: Any) -> pb.GetMigrationCpuResponse:  # noqa: N802
         found = await describe_node(self._target.host, is_emulated=request.emulated)
@@ -91,9 +94,19 @@ class MigrationService(migration_pb2_grpc.MigrationServiceServicer):
                     yield request.data or request.zero_bytes
 
         host, records = self._target.host, self._target.records
-        step = CopyPass(first.update, first.partial, first.snapshot, first.raw)
-        await incoming.receive_volume(host, records, first.migration_id, first.volid, chunks(), step=step)
-        return pb.SendMigrationVolumeResponse()
+        step = CopyPass(
+            first.update,
+            first.partial,
+            first.snapshot,
+            first.raw,
+            size_bytes=first.size_bytes,
+            has_numeric_acls=first.numeric_acls,
+            nested={os.fsdecode(one.path): one.read_only for one in first.subvolumes},
+            wants_summary=first.summarize,
+        )
+        copy = await incoming.receive_volume(host, records, first.migration_id, first.volid, chunks(), step=step)
+        tree = pb.TreeSummary(**dataclasses.asdict(copy.tree)) if copy.tree else None
+        return pb.SendMigrationVolumeResponse(size_bytes=copy.size_bytes, tree=tree)
 
     # Write to the context instead of yielding, because closing either direction must close both.
     async def TunnelMigration(self, request_iterator: Any, context: Any) -> None:  # type: ignore[override]  # noqa: N802
@@ -139,7 +152,16 @@ class MigrationService(migration_pb2_grpc.MigrationServiceServicer):
 def _offers(disks: Iterable[pb.DiskCopy], *, is_streamed: bool = False) -> list[MigrationDiskSpec]:
     return [
         MigrationDiskSpec(
-            one.key, Volid(one.volid), one.format, one.size_bytes, one.storage, is_streamed, one.has_snapshots, one.base
+            one.key,
+            Volid(one.volid),
+            one.format,
+            one.size_bytes,
+            one.storage,
+            is_streamed,
+            one.has_snapshots,
+            one.base,
+            snapshot_sizes=tuple(one.snapshot_sizes),
+            has_subvolumes=one.has_subvolumes,
         )
         for one in disks
     ]

@@ -11,6 +11,7 @@ from agent.guests.quiesce import frozen, paused
 from agent.guests.volume_allocation import allocate
 from agent.hypervisors.capabilities import LiveSnapshots
 from agent.hypervisors.driver import RunState
+from agent.storage.filesystem import replay_journal
 from agent.storage.sources import local_path
 from agent.tasks import TaskHandle
 from agent.tasks.queue import TASK_QUEUE_TIMEOUT_S
@@ -108,6 +109,8 @@ async def _capture(host: OperationContext, handle: TaskHandle, file: GuestFile, 
         for done, (key, volid) in enumerate(volumes.items()):
             if key not in open_images:
                 handle.progress(done / len(volumes), f"snapshot {key}")
+                if file.kind is GuestKind.container and not is_live:
+                    await replay_journal(storages, volid)
                 await storages.create_snapshot(volid, name)
         if ram is not None:
             assert isinstance(driver, LiveSnapshots)

@@ -1,6 +1,6 @@
 """Creation, resizing, copying and inspection of disk image files with qemu-img and e2fsprogs.
 
-Formats are always explicit and never probed. A guest controls the first sector of a raw image and could forge a qcow2
+Formats are always explicit, and QEMU never probes them. A guest controls the first sector of a raw image and could forge a qcow2
 header that names any host file as its backing file.
 """
 
@@ -8,6 +8,7 @@ import asyncio
 import re
 import struct
 from collections.abc import Callable
+from dataclasses import dataclass
 from pathlib import Path
 
 import msgspec
@@ -41,7 +42,17 @@ class ImageInfo(msgspec.Struct, rename="kebab", frozen=True):
     format: str
     actual_size: int = 0
     backing_filename: str = ""
+    full_backing_filename: str = ""
+    backing_filename_format: str = ""
     snapshots: tuple[ImageSnapshot, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OverlaidSource(FileSource):
+    """A qcow2 file that is read through an overlay, which replaces its header. See `snapshot_view`."""
+
+    overlay: Path
+    info: ImageInfo
 
 
 async def create(path: Path, size_bytes: int, image_format: ImageFormat, preallocation: str = "metadata") -> None:
@@ -93,11 +104,27 @@ def qemu_options(source: Source, image_format: str) -> list[str]:
 
     Only `qemu-img convert` and qemu-nbd can open an internal snapshot.
     """
+    if isinstance(source, OverlaidSource):
+        return ["--image-opts", _overlaid_options(source)]
     options = image_options(source, image_format)
     if isinstance(source, FileSource) and source.snapshot:
         # A snapshot's clusters never change, so they can be read while a VM writes to the image.
         return ["-l", f"snapshot.name={source.snapshot}", "--image-opts", f"{options},force-share=on"]
     return ["--image-opts", options]
+
+
+def _overlaid_options(source: OverlaidSource) -> str:
+    options = {
+        "driver": "qcow2",
+        "force-share": "on",
+        "file.driver": "qcow2",
+        "file.file.filename": str(source.overlay),
+    }
+    options |= {"file.backing.driver": "raw", "file.backing.file.filename": str(source.path)}
+    # QEMU would look for a relative backing file beside the overlay.
+    options["backing.file.filename"] = source.info.full_backing_filename
+    options["backing.driver"] = source.info.backing_filename_format
+    return ",".join(f"{key}={value.replace(',', ',,')}" for key, value in options.items() if value)
 
 
 async def convert(
@@ -140,9 +167,10 @@ async def sync(path: Path) -> None:
     await run(["sync", *options, path], timeout_s=SYNC_TIMEOUT_S)
 
 
-async def resize(path: Path, size_bytes: int, image_format: ImageFormat) -> None:
-    """Grow an image. qemu-img rejects a smaller size."""
-    await run_long(["qemu-img", "resize", "-q", "-f", image_format, path, str(size_bytes)])
+async def resize(path: Path, size_bytes: int, image_format: ImageFormat, *, may_shrink: bool = False) -> None:
+    """Grow an image. qemu-img rejects a smaller size, unless `may_shrink` is set."""
+    options = ["--shrink"] if may_shrink else []
+    await run_long(["qemu-img", "resize", "-q", *options, "-f", image_format, path, str(size_bytes)])
 
 
 async def info(path: Path, image_format: ImageFormat) -> ImageInfo:

@@ -8,7 +8,7 @@ import contextlib
 import io
 import itertools
 import tarfile
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Collection
 from pathlib import Path
 
 from kvorum.config.sizes import MIB
@@ -23,24 +23,50 @@ from .sources import FileSource, Source, host_source
 DESCRIPTOR_MAX_BYTES = 4 * MIB
 MEMBERS_MAX = 256
 _FORMATS = {".qcow2": "qcow2", ".vmdk": "vmdk", ".vhdx": "vhdx"}
+# The offset and bytes that identify each format.
+_SIGNATURES = (
+    (0, b"QFI\xfb", "qcow2"),
+    (0, b"KDMV", "vmdk"),
+    (0, b"# Disk DescriptorFile", "vmdk"),
+    (0, b"vhdxfile", "vhdx"),
+    (0, b"conectix", "vpc"),
+    (64, b"\x7f\x10\xda\xbe", "vdi"),
+)
 
 
 def format_of(name: str) -> str:
-    """Derive an image's format from its name. Probing is unsafe: a guest can forge a header in a raw image."""
+    """Return the format that an image's name states, or an empty string for a name such as `cloud.img`."""
     if name.lower().endswith((".ova", ".ovf")):
         raise InvalidInput(f"{name} is an appliance, not a disk", field="import-from", remedy="use 'kvorum import ova'")
-    return "raw" if name.endswith("-flat.vmdk") else _FORMATS.get(Path(name).suffix.lower(), "raw")
+    return "raw" if name.lower().endswith(("-flat.vmdk", ".raw")) else _FORMATS.get(Path(name).suffix.lower(), "")
+
+
+def _is_guest_writable(path: Path, attached: Collection[Path]) -> bool:
+    """Return whether a host path may be a guest's raw disk, in which the guest can forge the header of any format."""
+    real = path.resolve()
+    return not real.is_file() or real.suffix == ".raw" or real in {one.resolve() for one in attached}
+
+
+async def _detect_format(file: FileSource) -> str:
+    header = await asyncio.to_thread(_read, file, images.QCOW2_HEADER_BYTES)
+    return next((found for offset, magic, found in _SIGNATURES if header.startswith(magic, offset)), "raw")
 
 
 @contextlib.asynccontextmanager
-async def open_import(storages: Storages, name: str) -> AsyncIterator[tuple[Source, str]]:
-    """Yield the image and its format. Raises NotFound or Refused."""
+async def open_import(
+    storages: Storages, name: str, attached: Collection[Path] = ()
+) -> AsyncIterator[tuple[Source, str]]:
+    """Yield the image and its format. `attached` has the host paths that guests use as disks. Raises NotFound or Refused."""
     if name.startswith("/"):
         if not await asyncio.to_thread(lambda: Path(name).is_file() or Path(name).is_block_device()):
             raise NotFound(
                 f"there is no image {name} on this node", remedy="specify a file that is readable on the guest's node"
             )
-        yield host_source(Path(name)), format_of(name)
+        path, image_format = Path(name), format_of(name)
+        if not image_format and not await asyncio.to_thread(_is_guest_writable, path, attached):
+            image_format = await _detect_format(FileSource(path))
+            await _require_self_contained(FileSource(path), name, image_format)
+        yield host_source(path), image_format or "raw"
         return
     volid = Volid(name)
     async with storages.opened(volid) as source:
@@ -53,8 +79,9 @@ async def open_import(storages: Storages, name: str) -> AsyncIterator[tuple[Sour
             if member not in members:
                 raise NotFound(f"{file.path.name} does not contain {member}", remedy="export the appliance again")
             file = members[member]
-        await _require_self_contained(file, name)
-        yield file, format_of(name)
+        image_format = format_of(name) or await _detect_format(file)
+        await _require_self_contained(file, name, image_format)
+        yield file, image_format
 
 
 async def read_descriptor(storages: Storages, volid: Volid) -> bytes:
@@ -101,9 +128,9 @@ def _read(file: FileSource, limit: int) -> bytes:
         return stream.read(min(size, limit))
 
 
-async def _require_self_contained(file: FileSource, name: str) -> None:
+async def _require_self_contained(file: FileSource, name: str, image_format: str) -> None:
     # Check the header first, because QEMU opens data and extent files even for `qemu-img info`.
-    header, image_format = await asyncio.to_thread(_read, file, images.QCOW2_HEADER_BYTES), format_of(name)
+    header = await asyncio.to_thread(_read, file, images.QCOW2_HEADER_BYTES)
     if image_format == "qcow2":
         images.check_qcow2_header(header, name)
     # A sparse VMDK header without a capacity introduces a list of extent files.

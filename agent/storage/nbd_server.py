@@ -14,6 +14,7 @@ from kvorum.ids import Volid
 from . import images
 from .manager import Storages
 from .naming import ImageFormat
+from .snapshot_view import opened_at
 from .sources import NetworkSource, Source
 
 _EXIT_S = 10.0
@@ -53,7 +54,7 @@ async def raw_content(
     storages: Storages, volid: Volid, snapshot: str = "", *, is_writable: bool = False
 ) -> AsyncIterator[Path]:
     """Yield the file, block device or NBD socket that has a volume's content as its guest sees it."""
-    async with storages.opened(volid, snapshot) as source:
+    async with opened_at(storages, volid, snapshot) as source:
         if storages.format(volid) == ImageFormat.raw and not isinstance(source, NetworkSource):
             yield source.path
             return

@@ -20,7 +20,7 @@ PROGRAMS = {
     "ceph-common": "ceph rbd",
     "ceph-fuse": "ceph-fuse",
     "dnsmasq-base": "dnsmasq",
-    "e2fsprogs": "chattr e2fsck mkfs.ext4 resize2fs",
+    "e2fsprogs": "chattr dumpe2fs e2fsck mkfs.ext4 resize2fs",
     "ifupdown2": "ifquery ifreload",
     "iproute2": "bridge ip tc",
     "isc-dhcp-client": "dhclient",
@@ -39,7 +39,7 @@ PROGRAMS = {
     "openssl": "openssl",
     "pigz": "pigz",
     "proxmox-backup-client": "proxmox-backup-client",
-    "qemu-system-x86": "qemu-system-x86_64",
+    "qemu-system-x86": "qemu-system-x86_64 qemu-storage-daemon",
     "qemu-utils": "qemu-img qemu-io qemu-nbd",
     "restic": "restic",
     "smartmontools": "smartctl",
@@ -54,7 +54,7 @@ PROGRAMS = {
     "zstd": "zstd",
 }
 # These packages get the program from one that they depend on, or are virtual.
-INDIRECT = {"libvirt-daemon-system", "mail-transport-agent", "systemd-sysv"}
+INDIRECT = {"libvirt-daemon-system", "mail-transport-agent", "qemu-system-x86", "systemd-sysv"}
 # A word that only looks like a command, programs inside guests, and dhcpcd, which is only stopped where it runs.
 NOT_NEEDED = {"backup", "cmd.exe", "dhcpcd", "init"}
 

@@ -10,20 +10,20 @@ from dataclasses import replace
 from pathlib import Path
 
 from agent.host.commands import run
-from agent.storage import images, mounts
+from agent.storage import images, mounts, subvolumes
 from agent.storage.driver import SnapshotMethod
 from agent.storage.file_storage import FREE_TIMEOUT_S
 from agent.storage.naming import Content, ImageFormat, VolumeName, disk_name
 from agent.storage.options import Option, flag, one_of
 from agent.storage.sources import DirectorySource, FileSource, Source
-from kvorum.errors import CommandFailed, InvalidInput, Unreachable
+from kvorum.errors import CommandFailed, InvalidInput, Refused, Unreachable
 from kvorum.ids import Vmid
 
 from . import directory
 
 _IMAGE = "disk.raw"
-# Not a valid snapshot name.
-_ROLLBACK = ".rollback"
+# Not valid snapshot names.
+_ROLLBACK, _PARTIAL = ".rollback", ".partial"
 
 
 async def _btrfs(*arguments: str | Path) -> None:
@@ -73,6 +73,7 @@ class BtrfsStorage(directory.DirectoryStorage):
     async def create(self, name: str, size_bytes: int) -> None:
         subvolume = self._subvolume(name)
         await self._in_time("allocate", lambda: self._make_directory(subvolume.parent))
+        await self._in_time("allocate", lambda: self._close_directory(name))
         await _btrfs("subvolume", "create", subvolume)
         if not name.endswith(".raw"):
             return
@@ -88,14 +89,21 @@ class BtrfsStorage(directory.DirectoryStorage):
     async def _delete(self, subvolume: Path) -> None:
         if await self._in_time("stat", lambda: subvolume.is_dir() and not subvolume.is_symlink()):
             try:
-                await _btrfs("subvolume", "delete", subvolume)
+                for one in await self._in_time("delete", lambda: subvolumes.make_deletable(subvolume)):
+                    await _btrfs("subvolume", "delete", one)
             except CommandFailed:
-                # A container may have created nested subvolumes, which rmdir can remove once they are empty.
+                # The kernel refuses this for a plain directory, and for a subvolume in an immutable directory.
                 await self._remove(subvolume)
+
+    async def _snapshot(self, source: Path, target: Path, *, is_read_only: bool = False) -> None:
+        try:
+            await subvolumes.snapshot(source, target, is_read_only=is_read_only)
+        except OSError as error:
+            raise self._os_error("snapshot", error) from error
 
     async def free(self, name: str) -> None:
         if self._is_native(name):
-            for snapshot in (*await self.list_snapshots(name), _ROLLBACK, ""):
+            for snapshot in (*await self.list_snapshots(name), _ROLLBACK, _PARTIAL, ""):
                 await self._delete(self._subvolume(name, snapshot))
         await super().free(name)
 
@@ -107,16 +115,34 @@ class BtrfsStorage(directory.DirectoryStorage):
         return SnapshotMethod.native if self._is_native(name) else super().snapshot_method(name)
 
     async def create_snapshot(self, name: str, snapshot: str) -> None:
-        if self._is_native(name):
-            await _btrfs("subvolume", "snapshot", "-r", self._subvolume(name), self._subvolume(name, snapshot))
-        else:
+        if not self._is_native(name):
             await super().create_snapshot(name, snapshot)
+            return
+        # Nested subvolumes take several steps, and an interrupted snapshot must not look complete.
+        partial = self._subvolume(name, _PARTIAL)
+        await self._delete(partial)
+        await self._snapshot(self._subvolume(name), partial, is_read_only=True)
+        await self._in_time("snapshot", lambda: partial.rename(self._subvolume(name, snapshot)))
 
     async def delete_snapshot(self, name: str, snapshot: str) -> None:
         if self._is_native(name):
-            await self._delete(self._subvolume(name, snapshot))
+            for one in (_PARTIAL, snapshot):
+                await self._delete(self._subvolume(name, one))
         else:
             await super().delete_snapshot(name, snapshot)
+
+    async def _missing_from(self, name: str, snapshot: str) -> subvolumes.Nested:
+        """Return the nested subvolumes that a snapshot by Proxmox VE or an older version has left out."""
+        own, old = self._subvolume(name), self._subvolume(name, snapshot)
+        return await self._in_time("list", lambda: subvolumes.missing_from(old, own))
+
+    async def check_rollback(self, name: str, snapshot: str) -> None:
+        missing = await self._missing_from(name, snapshot) if self._is_native(name) else {}
+        if lost := await self._in_time("list", lambda: subvolumes.first_with_content(self._subvolume(name), missing)):
+            raise Refused(
+                f"snapshot '{snapshot}' of {self.volid(name)} lacks the nested subvolume {lost!r}, which would be erased",
+                remedy="delete that subvolume in the container first, or clone the guest from the snapshot",
+            )
 
     async def rollback_snapshot(self, name: str, snapshot: str) -> None:
         if not self._is_native(name):
@@ -124,7 +150,8 @@ class BtrfsStorage(directory.DirectoryStorage):
             return
         fresh = self._subvolume(name, _ROLLBACK)
         await self._delete(fresh)
-        await _btrfs("subvolume", "snapshot", self._subvolume(name, snapshot), fresh)
+        await self._snapshot(self._subvolume(name, snapshot), fresh)
+        await subvolumes.fill_placeholders(self._subvolume(name), fresh, await self._missing_from(name, snapshot))
         await self._delete(self._subvolume(name))
         await self._in_time("roll back", lambda: fresh.rename(self._subvolume(name)))
 
@@ -158,7 +185,8 @@ class BtrfsStorage(directory.DirectoryStorage):
             await super().clone(base, name)
             return
         await self._in_time("allocate", lambda: self._make_directory(self._subvolume(name).parent))
-        await _btrfs("subvolume", "snapshot", self._subvolume(base), self._subvolume(name))
+        await self._in_time("allocate", lambda: self._close_directory(name))
+        await self._snapshot(self._subvolume(base), self._subvolume(name))
 
 
 TYPE = replace(

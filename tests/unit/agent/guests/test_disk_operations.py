@@ -253,13 +253,13 @@ async def test_source_is_kept_when_target_sync_fails(world: World, monkeypatch: 
     assert len(await world.storages.list("slow")) == 3
 
 
-async def test_source_is_kept_when_another_guest_uses_it(world: World) -> None:
+async def test_a_disk_that_another_guest_uses_is_not_moved(world: World) -> None:
     host, handle = await world.make(), FakeHandle()
     world.store._put("nodes/n1/qemu-server/102.conf", b"scsi0: slow:100/vm-100-disk-0.qcow2\n", placed=True)
-    await move_disk(host, handle, VM, "scsi0", storage="fast", deletes_source=True)  # type: ignore[arg-type]
+    with pytest.raises(Refused, match=r"used by guest 102 \(scsi0\)"):
+        await move_disk(host, handle, VM, "scsi0", storage="fast", deletes_source=True)
     assert await world.storages.size(Volid("slow:100/vm-100-disk-0.qcow2")) == 4 * MIB
-    assert "keeping slow:100/vm-100-disk-0.qcow2: it is used by guest 102 (scsi0)" in handle.lines
-    assert "unused0: slow:100/vm-100-disk-0.qcow2" in world.text(VM)
+    assert "scsi0: slow:100/vm-100-disk-0.qcow2" in world.text(VM)
 
 
 async def test_move_applies_the_lowest_rate_limit(world: World, tmp_path: Path, monkeypatch) -> None:

@@ -13,7 +13,7 @@ from agent.guests.inventory import GuestFile, GuestKind
 from agent.guests.power import start_guest
 from agent.hypervisors.driver import RunState
 from agent.migration import target as migration_target
-from agent.migration.incoming import receive_volume
+from agent.migration.incoming import check_guest, receive_volume
 from agent.migration.preflight import MigrationSpec
 from agent.migration.records import IncomingMigration, MigrationRecords
 from agent.migration.source import MigrationDiskSpec, PreparedTarget, SourceContext
@@ -57,7 +57,7 @@ class World:
         # Older agents ignore `config_version`.
         self.has_target_move = True
         # libvirt's log shows that the migration ended the source process.
-        self.is_logged = False
+        self.is_logged, self.checks_copies = False, True
         self.is_job_active = False
         self.steps: list[str] = []
         self.source_records, self.target_records = MigrationRecords(tmp_path / "out"), MigrationRecords(tmp_path / "in")
@@ -153,11 +153,15 @@ class World:
             has_marks=self.has_source_marks,
         )
         prepared = await migration_target.prepare(self.arrivals, guest)
-        return prepared if self.has_target_marks else replace(prepared, has_marks=False)
+        return replace(prepared, has_marks=self.has_target_marks, checks_copies=self.checks_copies)
+
+    async def check(self, vmid, disks, network):
+        await check_guest(self.arrivals.host, await self.arrivals.host.inventory.find(vmid), disks)
+        return self.checks_copies
 
     async def send_volume(self, migration_id, volid, chunks, step):
         self._reach()
-        await receive_volume(self.arrivals.host, self.target_records, migration_id, volid, chunks, step=step)
+        return await receive_volume(self.arrivals.host, self.target_records, migration_id, volid, chunks, step=step)
 
     async def finish(self, migration_id, *, config_version=0):
         self._reach()
