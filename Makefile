@@ -25,14 +25,15 @@ demo: $(STAMP)/dev ## run three nodes with guests, a live migration and a failov
 # Lab tests run after the CPU-bound ones, which would delay their leases. They mostly wait, so two modules run at a time.
 # The browser tests get their own process: they share one lab, and Playwright's event loop excludes asyncio tests.
 LABS := tests/cluster tests/fault tests/fault_ha tests/packaging
+DECLARED := $(BIN)/python tools/with-declared-programs
 test: $(STAMP)/dev ## run the unit, property, simulation, lab and browser tests; select with ARGS="tests/unit -k word"
 ifdef ARGS
-	$(BIN)/python -m pytest $(ARGS)
+	$(DECLARED) $(BIN)/python -m pytest $(ARGS)
 else
 	@failed=0; \
-	$(BIN)/python -m pytest --leaves-nothing --numprocesses 2 --dist worksteal $(LABS:%=--ignore=%) --ignore=tests/web || failed=1; \
-	$(BIN)/python -m pytest --leaves-nothing --numprocesses 2 --dist loadfile $(LABS) || failed=1; \
-	$(BIN)/python -m pytest --leaves-nothing tests/web || failed=1; \
+	$(DECLARED) $(BIN)/python -m pytest --leaves-nothing --numprocesses 2 --dist worksteal $(LABS:%=--ignore=%) --ignore=tests/web || failed=1; \
+	$(DECLARED) $(BIN)/python -m pytest --leaves-nothing --numprocesses 2 --dist loadfile $(LABS) || failed=1; \
+	$(DECLARED) $(BIN)/python -m pytest --leaves-nothing tests/web || failed=1; \
 	exit $$failed
 endif
 
