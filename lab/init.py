@@ -57,7 +57,7 @@ def _run_init(boot: Mapping[str, Any], handshake: int) -> None:
     syscalls.mount("none", "/", flags=syscalls.MS_REC | syscalls.MS_PRIVATE)
     _mount_disk(boot)
     _mount_kernel(boot["cgroups"])
-    _share_kvm()
+    share_kvm()
     socket.sethostname(boot["name"])
     units = {unit["name"]: _unit(unit) for unit in boot["units"]}
     supervisor = Supervisor(units=units, environment=boot["environment"], socket_path=Path(boot["socket"]))
@@ -138,8 +138,11 @@ def _mount_kernel(cgroups: Mapping[str, Any]) -> None:
         Path("/run", directory).mkdir(mode=0o755)
 
 
-def _share_kvm() -> None:
-    """Give the kvm group access to the node's /dev/kvm, as udev does on a real host. The machine's stays unchanged."""
+def share_kvm() -> None:
+    """Give the kvm group access to the node's /dev/kvm, as udev does on a real host. The machine's stays unchanged.
+
+    Without access, libvirt distrusts its cached capabilities and probes QEMU again for every request.
+    """
     device, group = Path("/dev/kvm"), grp.getgrnam("kvm").gr_gid
     if not device.exists() or (device.stat().st_gid == group and device.stat().st_mode & stat.S_IWGRP):
         return

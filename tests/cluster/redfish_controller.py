@@ -17,7 +17,7 @@ import bcrypt
 import psutil
 
 from agent.pki import certificates
-from lab import libvirt_conf
+from lab import init, libvirt_conf
 
 HOSTS = {"n1": "27946b59-9e44-4fa7-8e91-f3527a1ef001", "n2": "27946b59-9e44-4fa7-8e91-f3527a1ef002"}
 USER, PASSWORD = "kvorum", "open sesame"
@@ -101,6 +101,7 @@ def _serve(directory: Path, port: int) -> None:
         Path(path).mkdir(parents=True, exist_ok=True)
         subprocess.run(["mount", "-t", "tmpfs", "tmpfs", path], check=True)
     Path("/run/libvirt").mkdir()
+    init.share_kvm()
     # libvirtd exits if the migration address is 127.0.0.1. No migration happens here.
     host = libvirt_conf.LibvirtHost("192.0.2.1", HOSTS["n1"], directory)
     Path("/etc/libvirt/libvirtd.conf").write_text(libvirt_conf.render_libvirtd(host))
