@@ -45,10 +45,19 @@ def fields(value, path):
             yield from fields(item, f"{path}[]")
 
 
-def cli_fields(node, release):
+def cli_fields(node, release, program):
     reads = READS if release.version == "0.1.0" else READS + READS_SINCE_0_2
-    outputs = {read: node.run(["kvorum", *read.split(), "-o", "json"]).stdout for read in reads}
+    outputs = {read: node.run([program, *read.split(), "-o", "json"]).stdout for read in reads}
     return {field for read, output in outputs.items() for field in fields(json.loads(output), read)}
+
+
+def fill_lists(client):
+    """Give the lists of `READS_SINCE_0_2` an entry, because an empty list shows no fields."""
+    client.backups.create_job("job", {"vmid": "100", "storage": "shared", "schedule": "2099-01-01"})
+    client.tasks.wait(client.backups.create({"vmid": "100", "storage": "shared"}))
+    client.tasks.wait(client.snapshots.create(100, "one"))
+    client.sdn.create("zone", {"type": "simple"})
+    client.firewall.update("cluster", b"[RULES]\nIN SSH(ACCEPT)\n", expected_version=0)
 
 
 def assert_still_running(client, boots):
@@ -59,9 +68,9 @@ def assert_still_running(client, boots):
 
 
 def runs_release(node, release):
-    """True if the node's agent runs the release's code."""
-    with client_of(node) as client:
-        return client.cluster.status().version == release.run("import kvorum; print(kvorum.__version__, end='')")
+    """True if a daemon that starts on the node imports the release's source."""
+    source = node.run([str(release.home / "bin/python"), "-P", "-c", "import agent; print(agent.__file__)"]).stdout
+    return source.startswith(str(release.home))
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=str)
@@ -70,11 +79,13 @@ def test_guests_and_data_survive_a_rolling_upgrade(release):
         n1, n2, n3 = lab.nodes
         boots = populate(n1)
         with client_of(n1) as client:
+            if release.version != "0.1.0":
+                fill_lists(client)
             history = list(client.history.changes("notes.txt", with_content=True))
             tasks = {task.upid for task in client.tasks.each()}
             audit = list(client.access.audit(node="n1"))
         assert len(history) == 2 and tasks and audit
-        released_fields = cli_fields(n1, release)
+        released_fields = cli_fields(n1, release, str(release.home / "bin/kvorum"))
 
         # The migrations go from old to new, from new to old, and from new to new.
         for node, target in ((n2, "n2"), (n1, "n3"), (n3, "n2")):
@@ -90,7 +101,7 @@ def test_guests_and_data_survive_a_rolling_upgrade(release):
                 assert client.access.login("alice@pve", PASSWORD).ticket
                 assert list(client.history.changes("notes.txt", with_content=True)) == history
 
-        assert sorted(released_fields - cli_fields(n1, release)) == []
+        assert sorted(released_fields - cli_fields(n1, release, "kvorum")) == []
         old_client = "import kvorum, sys; print(*(g.vmid for g in kvorum.connect(sys.argv[1]).guests.list().guests))"
         assert release.run(old_client, f"unix:{n2.path(AGENT_SOCKET)}") == "100 101 102\n"
         with client_of(n2) as client:
