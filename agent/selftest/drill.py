@@ -24,7 +24,7 @@ from .resources import is_test_guest
 RESUME_KEEPER = "selftest-resume-keeper"
 # Longer than any watchdog timeout that a profile allows.
 SUSPEND_MAX_S = 600.0
-_POLL_S = 0.5
+_POLL_S, _CALL_S = 0.5, 2.0
 
 
 def require_no_other_guests(node: str, files: Sequence[GuestFile]) -> None:
@@ -48,16 +48,21 @@ async def run_drill(client: AioClient, guest: SampleGuest, node: str) -> str:
     started, target = time.monotonic(), node
     while target == node:
         await asyncio.sleep(_POLL_S)
-        if error := await _suspension_error(client, upid):
-            raise TaskFailed(error)
-        with suppress(KvorumError):  # the cluster may be electing a leader
-            if (found := await client.guests.get(guest.vmid)).state == GUEST_STATE_RUNNING:
+        # A call to the dead node would otherwise wait for its deadline and distort the measured time.
+        with suppress(TimeoutError):
+            if error := await asyncio.wait_for(_suspension_error(client, upid), _CALL_S):
+                raise TaskFailed(error)
+        with suppress(KvorumError, TimeoutError):  # the cluster may be electing a leader
+            found = await asyncio.wait_for(client.guests.get(guest.vmid), _CALL_S)
+            if found.state == GUEST_STATE_RUNNING:
                 target = found.node.removeprefix("nodes/")
     seconds = time.monotonic() - started
     if error := await _suspension_error(client, upid, is_taken_over=True):
         raise TaskFailed(error)
     checksum = await guest.booted_as(guest.vmid).verify()
-    return f"{node} went down, and the VM ran on {target} {seconds:.0f} s after its keeper was suspended; {checksum}"
+    return (
+        f"{node} went down, and the VM ran on {target} about {seconds:.0f} s after its keeper was suspended; {checksum}"
+    )
 
 
 async def _suspension_error(client: AioClient, upid: str, *, is_taken_over: bool = False) -> str:

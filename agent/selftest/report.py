@@ -34,7 +34,7 @@ def result_of(report: SelftestReport) -> str:
 def load_report(path: Path) -> SelftestReport | None:
     try:
         return json_format.Parse(path.read_bytes(), SelftestReport(), ignore_unknown_fields=True)
-    except (FileNotFoundError, json_format.ParseError):
+    except (OSError, UnicodeDecodeError, json_format.ParseError):
         return None
 
 
@@ -71,8 +71,9 @@ class Recorder:
     async def add(self, check: SelftestCheck) -> None:
         check.message = public_text(check.message)
         self.report.checks.append(check)
+        line = f"{describe(check)}: {check.message}"
         say = self._handle.warn if check.status in (WARNING, SKIPPED) else self._handle.log
-        say(f"{check.status}: {describe(check)}: {check.message}")
+        say(line if check.status == WARNING else f"{check.status}: {line}")
         await self.save()
 
     async def save(self) -> None:

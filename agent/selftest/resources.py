@@ -22,6 +22,7 @@ NAME = "kvorum-selftest"
 # Far from the IDs that users choose, and below those of restore tests.
 VMIDS = range(998_000_000, 999_000_000)
 POLL_S = 0.2
+_WARNING = "WARNING: "
 
 
 class Resource(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -129,7 +130,10 @@ class Resources:
             await client.guests.unlock(vmid)
         if guest.state != guest_pb2.GUEST_STATE_STOPPED:
             await run_task(client, client.guests.stop(vmid))
-        await run_task(client, client.guests.delete(vmid, purge=True))
+        log = await run_task(client, client.guests.delete(vmid, purge=True))
+        # A deletion succeeds even if it cannot free a volume.
+        if warnings := [line.removeprefix(_WARNING) for line in log if line.startswith(_WARNING)]:
+            raise TaskFailed("; ".join(warnings))
 
     async def _is_in_cluster(self, resource: Resource) -> bool:
         nodes = {node.name.removeprefix("nodes/") for node in await self._client.cluster.nodes()}

@@ -64,7 +64,7 @@ class Selftest:
         try:
             await self._clean_up()
         except KvorumError as error:
-            await self._recorder.note(FAILED, "cleanup", f"{error.message}; the next run tries again")
+            await self._recorder.note(FAILED, "cleanup", error.message)
         self._recorder.report.result = result or result_of(self._recorder.report)
         await self._recorder.save()
 
@@ -244,9 +244,7 @@ class Selftest:
             except (KvorumError, TimeoutError) as error:
                 self._stuck.add(resource)
                 cause = error.message if isinstance(error, KvorumError) else "timed out"
-                await self._recorder.note(
-                    FAILED, "cleanup", f"cannot remove {resource}: {cause}; the next run tries again"
-                )
+                await self._recorder.note(FAILED, "cleanup", f"cannot remove {resource}: {cause}")
             else:
                 if is_reported:
                     await self._recorder.note(PASSED, "cleanup", f"removed {resource}, left by an earlier run")

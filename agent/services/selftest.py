@@ -3,7 +3,6 @@
 # ruff: noqa: N802 - the methods are named by the proto
 
 import asyncio
-from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -16,7 +15,7 @@ from agent.selftest.run import Selftest
 from agent.storage.config import Entry
 from agent.storage.driver import GuestVolumes
 from agent.storage.naming import GUEST_CONTENT
-from agent.tasks import TaskHandle, UndoStep
+from agent.tasks import TaskHandle
 from kvorum.client.aio import AioClient, connect_aio
 from kvorum.errors import KvorumError, Locked, Refused
 from kvorum.ids import NodeName, Vmid
@@ -29,7 +28,6 @@ from .idempotency import idempotent
 from .node_rpc import NodeRpcService, on_node
 from .registry import Registry
 
-CLEAN_UP = "selftest-clean-up"
 # After a restart: the pause between attempts to remove what an interrupted run left, and their number.
 RETRY_S, RETRIES = 5.0, 60
 
@@ -38,7 +36,7 @@ def register(registry: Registry) -> None:
     service, context = SelftestService(registry), registry.context
     rpc.add_SelftestServiceServicer_to_server(service, registry.server)
     registry.add_undo(drill.RESUME_KEEPER, lambda _: drill.resume_keeper(context.paths.keeper), needs_quorum=False)
-    registry.add_loop("self-test cleanup", lambda: context.tasks.outlast(CLEAN_UP, service.clean_up))
+    registry.add_loop("self-test cleanup", service.clean_up)
 
 
 class SelftestService(NodeRpcService, rpc.SelftestServiceServicer):
@@ -86,21 +84,23 @@ class SelftestService(NodeRpcService, rpc.SelftestServiceServicer):
         work = partial(drill.suspend_keeper, keeper_dir=keeper, inventory=inventory, node=node)
         return pb.SuspendKeeperResponse(task=self.start_task("selftestreset", str(file.vmid), work))
 
-    async def clean_up(self, _arguments: Mapping[str, str]) -> None:
+    async def clean_up(self) -> None:
         """Remove what an interrupted run left, once the cluster is back. Whatever remains waits for the next run."""
+        report = await asyncio.to_thread(load_report, self._report_path)
+        if report is None or report.result not in ("running", "interrupted"):
+            return
         for _ in range(RETRIES):
             await asyncio.sleep(RETRY_S)
             with suppress(KvorumError, TimeoutError):
                 async with self._connect() as client:
                     resources = Resources(client, self._host.store)
                     # A run that starts later cannot have added to this list.
-                    listed = await resources.listed()
+                    if not (listed := await resources.listed()):
+                        return
                     await _require_no_other_run(client)
                     for resource in listed:
                         with suppress(KvorumError, TimeoutError):
                             await asyncio.wait_for(resources.remove(resource), CHECK_TIMEOUT_S)
-                    if not await resources.listed():
-                        return
 
     def _connect(self) -> AioClient:
         return connect_aio(f"unix:{self._context.paths.socket}", timeout_s=CHECK_TIMEOUT_S)
@@ -120,7 +120,6 @@ class SelftestService(NodeRpcService, rpc.SelftestServiceServicer):
         async with self._connect() as client:
             # Of two runs that start together, at least one sees the other here.
             await _require_no_other_run(client, handle.upid)
-            handle.leave(UndoStep(kind=CLEAN_UP, arguments={}))
             recorder = Recorder(handle, self._report_path, spec.check_timeout_s)
             await Selftest(client, Resources(client, self._host.store), recorder, plan).run()
 

@@ -113,6 +113,19 @@ def test_migrations_pass_and_a_users_guest_and_backups_are_untouched(lab, client
 
 
 @pytest.mark.soak
+def test_a_restic_storage_is_checked_and_left_empty(lab, client):
+    client.storages.add("vault", "restic", {"repository": "/srv/shared/vault", "password": "hunter2"})
+    try:
+        code, report, checks = selftest(lab.node("n1"), *ONE_VM[:4], "--backup-storage", "vault")
+        assert not client.volumes.list("vault")
+    finally:
+        client.storages.remove("vault")
+    assert code == 0 and "hunter2" not in json.dumps(report)
+    for kind in ("vm", "ct"):
+        assert checks[f"{kind} restore", "n1", "local"]["message"].startswith("from storage vault;")
+
+
+@pytest.mark.soak
 def test_a_broken_storage_fails_with_its_name_and_cause(lab, client):
     node = lab.node("n1")
     node.run(["sh", "-ec", "mkdir /var/lib/broken; mount -t tmpfs none /var/lib/broken"])
