@@ -1,26 +1,32 @@
 """Pure planning of the import of a copy of Proxmox VE's /etc/pve. Existing entries are never replaced."""
 
+import contextlib
 import re
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 
 from agent.access.authn import secret_files
+from agent.guests.disk_config import is_disk_key, parse_disk
 from agent.guests.inventory import GuestKind, guest_path, parse_guest_path
-from agent.storage import Storages
+from agent.hypervisors.kvm.domain_firmware import old_firmware_problem
+from agent.storage import Content, ImageFormat, Storages
 from agent.storage.config import PATH as STORAGE_CFG
 from agent.storage.config import known_options
 from agent.storage.drivers import TYPES
+from agent.storage.naming import DIRECTORIES
 from ha.config.resources import RESOURCES_CFG
 from kvorum.config import GuestConfig, Section, SectionConfig
 from kvorum.config.lines import encode, read_lines
 from kvorum.config.options import config_problems, is_enabled
 from kvorum.config.user_cfg import USER_CFG
 from kvorum.errors import KvorumError
-from kvorum.ids import NodeName
+from kvorum.ids import NodeName, Volid
 from kvorum.preflight import NodeFacts, StorageFacts, preflight, requirements
 from kvorum.pve_import import is_importable
 
 _SECTION_FILES = (STORAGE_CFG, RESOURCES_CFG, "ha/groups.cfg", "ha/rules.cfg", "domains.cfg")
+# Proxmox VE assumes this version for a VM without a `meta` line.
+_META = "creation-qemu=5.1.0,ctime=0"
 # The part of a line that identifies its entry.
 _LINE_FILES = {
     USER_CFG: r"acl:.*|[^:]*:[^:]*|.*",
@@ -79,11 +85,11 @@ def plan_import(files: Mapping[str, bytes], cluster: Cluster) -> tuple[dict[str,
 
 
 def _with_meta(config: GuestConfig) -> bytes:
-    """Add the `meta` line, which selects Proxmox VE's PCI layout, to the current settings and each snapshot."""
+    """Add the `meta` line, which selects Proxmox VE's hardware layout, to the current settings and each snapshot."""
     lacking = {f"[{block.name}]" for block in config.sections if "snaptime" in block and "meta" not in block}
-    content = (config if "meta" in config else config.set("meta", "ctime=0")).to_bytes()
+    content = (config if "meta" in config else config.set("meta", _META)).to_bytes()
     return encode(
-        "".join(line.raw + "meta: ctime=0\n" * (line.text.strip() in lacking) for line in read_lines(content))
+        "".join(line.raw + f"meta: {_META}\n" * (line.text.strip() in lacking) for line in read_lines(content))
     )
 
 
@@ -99,12 +105,49 @@ def _check_guest(item: Item, kind: GuestKind, config: GuestConfig, node: NodeNam
     item.warnings += [one.cause for one in config_problems(kind, config, item.path) if one.is_warning]
     needs = [f"{one.kind} {one.subject}" for one in requirements(kind, config) if one.kind != "storage"]
     item.needs += dict.fromkeys(needs)
+    _check_volumes(item, kind, config, storages, {id_ for id_, one in facts.items() if not one.problem})
+    if problem := old_firmware_problem(config):
+        item.warnings.append(problem)
     if "lock" in config:
         item.errors.append(f"the guest is locked ({config['lock']}); unlock it after the import")
     if any("vmstate" in block for block in (config, *config.sections)):
         item.warnings.append("memory state saved by Proxmox VE cannot be restored")
     if is_enabled(config, "onboot"):
         item.warnings.append(f"starts when {node} boots; it must be stopped in Proxmox VE by then")
+
+
+def _check_volumes(item: Item, kind: GuestKind, config: GuestConfig, storages: Storages, usable: set[str]) -> None:
+    """Report the volumes, also of snapshots, whose layout is not supported or has limits."""
+    volids: dict[Volid, None] = {}
+    for block in (config, *config.sections):
+        for key, value in block.items():
+            # A malformed entry is reported with the rest of the config.
+            with contextlib.suppress(KvorumError):
+                if is_disk_key(key, kind) and (volid := parse_disk(key, value).volid):
+                    volids[volid] = None
+    for volid in (volid for volid in volids if volid.partition(":")[0] in usable):
+        section = storages.entries[volid.partition(":")[0]].section
+        try:
+            image_format, content = storages.format(volid), storages.content(volid)
+        except KvorumError as error:
+            item.errors.append(f"{volid}: {error.message}")
+            continue
+        moved = dict(one.partition("=")[::2] for one in section.get_list("content-dirs"))
+        content = Content.images if content is Content.rootdir else content
+        if moved.get(content, DIRECTORIES[content]).strip("/") != DIRECTORIES[content]:
+            item.errors.append(
+                f"{volid}: content-dirs is not supported; rename {moved[content]} to {DIRECTORIES[content]}"
+            )
+        if kind is GuestKind.container and image_format not in (ImageFormat.raw, ImageFormat.subvol):
+            item.errors.append(f"{volid}: a container cannot use a {image_format} volume")
+        elif storages.snapshot_method(volid) == "chain":
+            item.warnings.append(f"{volid} is qcow2 on LVM: it works in place, but cannot have new snapshots")
+        if (
+            image_format == ImageFormat.qcow2
+            and section.get("snapshot-as-volume-chain", "0") != "0"
+            and config.snapshots
+        ):
+            item.warnings.append(f"{volid}: its snapshots can be deleted only while the VM is stopped")
 
 
 def _merged(item: Item, content: bytes, cluster: Cluster) -> bytes:

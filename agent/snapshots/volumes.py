@@ -31,7 +31,7 @@ def require_support(file: GuestFile, storages: Storages) -> None:
         if disk.is_path and not disk.is_cdrom and (file.kind is GuestKind.vm or disk.key == "rootfs"):
             reasons.append(f"{disk.key} is the host path {disk.volume}")
     for key, volid in snapshot_volumes(file.config, file.kind).items():
-        if storages.snapshot_method(volid) == "none":
+        if storages.snapshot_method(volid) in ("none", "chain"):
             reasons.append(f"the storage of {key} ({volid}) cannot take snapshots")
     if reasons:
         raise Refused(f"snapshot feature is not available for guest {file.vmid}: {'; '.join(reasons)}")

@@ -10,7 +10,7 @@ import contextvars
 import errno
 import logging
 import os
-import shutil
+import re
 import stat
 import threading
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -18,7 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TypeVar
 
-from agent.storage import images, mounts
+from agent.storage import chains, images, mounts
 from agent.storage.driver import Annotations, FileContent, StagedUpload, Status, StorageOptions, VolumeInfo
 from agent.storage.environment import Environment
 from agent.storage.naming import (
@@ -31,8 +31,10 @@ from agent.storage.naming import (
     ImageFormat,
     VolumeName,
     matches_content,
+    parse_layer,
     parse_name,
 )
+from agent.storage.removal import remove, rename
 from agent.storage.staged_file import StagedFile
 from kvorum.config.sections import Section
 from kvorum.errors import (
@@ -57,6 +59,8 @@ NOTES_MAX_BYTES = 64 * 1024
 
 # Volumes are renamed before deletion, so that a partly deleted one is never visible.
 _DELETING_PREFIX = ".free-"
+# Proxmox VE keeps a log beside each archive.
+_ARCHIVE = re.compile(r"(vzdump-.+)\.(?:tgz|(?:vma|tar)(?:\.\w+)?)")
 # Locks are global and keyed by path, because drivers are recreated whenever storage.cfg changes.
 _LOCKS: dict[Path, threading.Lock] = {}
 # Each storage has its own thread pool, so that a hung mount cannot exhaust the agent's shared threads.
@@ -178,7 +182,7 @@ class FileStorage(FileContent, Annotations):
             for extent in images.vmdk_extents(path):
                 remove(extent)
         try:
-            path.rename(doomed)
+            rename(path, doomed)
         except FileNotFoundError:
             pass
         else:
@@ -187,7 +191,11 @@ class FileStorage(FileContent, Annotations):
         if volume.content is Content.backup:
             for suffix in (NOTES_SUFFIX, PROTECTED_SUFFIX):
                 path.with_name(path.name + suffix).unlink(missing_ok=True)
+            if archive := _ARCHIVE.fullmatch(path.name):
+                path.with_name(f"{archive[1]}.log").unlink(missing_ok=True)
         if volume.content in GUEST_CONTENT:
+            for layer in layers_of(path).values():
+                remove(layer)
             remove(snapshot_directory(path))
             # Hold the lock: a concurrent allocation may have created the directory but not yet its volume.
             with lock_of(self._root), contextlib.suppress(OSError):
@@ -230,8 +238,9 @@ class FileStorage(FileContent, Annotations):
             size = found.st_size
             if volume.format in (ImageFormat.qcow2, ImageFormat.vmdk):
                 size, backing = images.read_header(path, volume.format)
-                if volume.vmid and Path(backing).name.startswith("base-"):
-                    base = path.parent / backing
+                below = chains.backing_files(path) if backing and volume.vmid else []
+                base = next((one for one in below if not parse_layer(one.name)), None)
+                if base and base.name.startswith("base-"):
                     name = f"{base.parent.name}/{base.name}/{volume.vmid}/{path.name}"
         notes, is_protected = "", False
         if volume.content is Content.backup:
@@ -300,6 +309,12 @@ def snapshot_directory(volume: Path) -> Path:
     return volume.with_name(f".snapshots-{volume.name}")
 
 
+def layers_of(volume: Path) -> dict[str, Path]:
+    """Return the files of a volume chain's snapshots by name. Blocks."""
+    files = volume.parent.glob("snap-*") if volume.suffix == ".qcow2" else ()
+    return {layer[1]: file for file in files if (layer := parse_layer(file.name)) and layer[0] == volume.name}
+
+
 def lock_of(root: Path) -> threading.Lock:
     return _LOCKS.setdefault(root, threading.Lock())
 
@@ -317,10 +332,3 @@ def _text_of(path: Path) -> str:
             return stream.read(NOTES_MAX_BYTES).decode(errors="replace")
     except FileNotFoundError:
         return ""
-
-
-def remove(path: Path) -> None:
-    if path.is_dir() and not path.is_symlink():
-        shutil.rmtree(path)
-    else:
-        path.unlink(missing_ok=True)

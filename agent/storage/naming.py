@@ -65,6 +65,8 @@ _FLAT_NAME = re.compile(
     rf"(?:(?P<base>base(?:vol)?-{_VMID}-{_LABEL})/)?(?P<own>(?P<prefix>{_PREFIX})-(?P<vmid>{_VMID})-{_LABEL})"
 )
 _NAMED_OWNER = re.compile(rf"{_PREFIX}-({_VMID})-")
+# A snapshot in one of Proxmox VE's volume chains.
+_LAYER = re.compile(rf"snap-(?P<snapshot>.+)-(?P<volume>(?:vm|base)-{_VMID}-.+\.qcow2)")
 _FILE_NAME = re.compile(_FILE)
 _OVA_DISK = re.compile(rf"(import/{_FILE}\.(?i:ova))/{_FILE}\.((?i:vmdk|vhdx|qcow2|raw|img))")
 _SNAPSHOT = re.compile(r"[A-Za-z_][A-Za-z0-9_-]{0,63}")
@@ -109,6 +111,12 @@ def parse_name(name: str) -> VolumeName:
             raise InvalidInput(
                 f"{name!r} belongs to guest {named[1]} but is in the directory of guest {vmid}", field="volume"
             )
+        if layer := parse_layer(f"{match['file']}.{match['format']}"):
+            raise InvalidInput(
+                f"{name!r} is snapshot '{layer[1]}' of {layer[0]}, not a volume",
+                field="volume",
+                remedy="delete the snapshot, or clone the guest from it",
+            )
         image_format = ImageFormat(match["format"])
         content = Content.rootdir if image_format is ImageFormat.subvol else Content.images
         return VolumeName(name, content, PurePosixPath("images", match["own"]), image_format, vmid, match["base"] or "")
@@ -135,6 +143,12 @@ def parse_name(name: str) -> VolumeName:
 
 
 _FILE_CONTENTS = frozenset(Content) - GUEST_CONTENT
+
+
+def parse_layer(file: str) -> tuple[str, str] | None:
+    """Return the volume's file name and the snapshot for a name such as `snap-old-vm-100-disk-0.qcow2`."""
+    match = _LAYER.fullmatch(file)
+    return (match["volume"], match["snapshot"]) if match else None
 
 
 def parse_flat_name(name: str) -> VolumeName:

@@ -122,3 +122,5 @@ COMMON: Mapping[str, Option] = {
 }
 # For types that can be shared and hold container images. `mmp` enables ext4's multi-mount protection.
 SHARING: Mapping[str, Option] = {"shared": Option(flag), "mmp": Option(flag)}
+# Proxmox VE's option. Existing chains are recognised by their names, with or without it, and no new ones are made.
+VOLUME_CHAINS: Mapping[str, Option] = {"snapshot-as-volume-chain": Option(flag)}

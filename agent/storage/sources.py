@@ -20,6 +20,8 @@ class FileSource:
 @dataclass(frozen=True, slots=True)
 class BlockSource:
     path: Path
+    # The qcow2 devices that a qcow2 image on this one reads, nearest first.
+    backing: tuple[Path, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,17 +8,14 @@ from kvorum.v1.guest_pb2 import GUEST_KIND_VM
 
 from host import guests
 from host.agent_tunnel import site_of
-from host.group import SUITE
 from host.machine import wait_for
 from support import storage_contract, storage_guests
 from support.ceph import ADDRESS, ceph_cluster
 
-pytestmark = pytest.mark.skipif(SUITE != "bookworm", reason="only the Debian 12 image has the storage servers")
-
 TARGET, PASSWORD = "iqn.2024-01.test:disks", "pass, word"
 SERVE = f"""
 test ! -e /srv/served || exit 0
-mkdir -p /srv/nfs /srv/smb /etc/exports.d
+mkdir -p /srv/nfs /srv/smb /etc/exports.d /etc/nfs.conf.d
 echo '/srv/nfs 127.0.0.1(rw,no_root_squash,no_subtree_check)' >/etc/exports.d/storage.exports
 printf '[nfsd]\\ngrace-time=10\\n' >/etc/nfs.conf.d/storage.conf
 printf '[disks]\\npath = /srv/smb\\nread only = no\\n' >/etc/samba/smb.conf

@@ -37,6 +37,17 @@ def source_element(volume: Volume) -> Element:
     return found
 
 
+def backing_elements(source: Source) -> list[Element]:
+    """Describe a device's backing chain. libvirt finds that of a file, but its AppArmor helper may not read devices."""
+    if not isinstance(source, BlockSource) or not source.backing:
+        return []
+    below = element("backingStore")
+    for path in reversed(source.backing):
+        parts = element("format", {"type": "qcow2"}), element("source", {"dev": str(path)})
+        below = element("backingStore", {"type": "block"}, *parts, below)
+    return [below]
+
+
 def define_secrets(connection: Any, sources: Iterable[Source]) -> None:
     """Give libvirt the keys of activated network sources. It keeps them in memory only. Blocks."""
     for source in sources:

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 from agent.storage.driver import StorageType
 
-from . import btrfs, cephfs, cifs, directory, iscsi, lvm, lvmthin, nfs, pbs, rbd, restic, zfspool
+from . import btrfs, cephfs, cifs, directory, iscsi, lvmthick, lvmthin, nfs, pbs, rbd, restic, zfspool
 
 _ALL = (
     directory.TYPE,
@@ -15,7 +15,7 @@ _ALL = (
     cifs.TYPE,
     cephfs.TYPE,
     btrfs.TYPE,
-    lvm.TYPE,
+    lvmthick.TYPE,
     lvmthin.TYPE,
     zfspool.TYPE,
     rbd.TYPE,

@@ -4,12 +4,14 @@ import asyncio
 import contextlib
 import logging
 import os
+import re
 from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from pathlib import Path
 
 from agent.host import qemu_user
 from agent.host.commands import run, run_long
-from agent.storage import images, permissions
+from agent.storage import chains, images, permissions
+from agent.storage.chains import CURRENT, Chain
 from agent.storage.driver import (
     Clones,
     Renames,
@@ -18,18 +20,32 @@ from agent.storage.driver import (
     StorageType,
     VolumeInfo,
 )
-from agent.storage.file_storage import FREE_TIMEOUT_S, FileStorage, lock_of, remove, snapshot_directory
+from agent.storage.file_storage import FREE_TIMEOUT_S, FileStorage, layers_of, lock_of, snapshot_directory
 from agent.storage.naming import (
     FILE_NAME_MAX,
     Content,
     ImageFormat,
     disk_name,
+    parse_layer,
 )
-from agent.storage.options import RETENTION, SHARING, Option, absolute_path, flag, flag_or_path, location_option, one_of
+from agent.storage.options import (
+    RETENTION,
+    SHARING,
+    VOLUME_CHAINS,
+    Option,
+    absolute_path,
+    flag,
+    flag_or_path,
+    location_option,
+    one_of,
+)
+from agent.storage.removal import remove, rename
 from agent.storage.sources import DirectorySource, FileSource, Source
 from kvorum.errors import (
     AlreadyExists,
     InvalidInput,
+    QuotaExceeded,
+    Refused,
     Unsupported,
 )
 from kvorum.ids import Vmid
@@ -56,6 +72,8 @@ class DirectoryStorage(FileStorage, Snapshots, Clones, Renames):
             await self._in_time("activate", lambda: self._close_directory(name))
         elif content is Content.images and not snapshot:
             await self._in_time("activate", lambda: self._grant_to_qemu(name, local=local))
+        elif snapshot and (chain := await self._chain_with(name, snapshot)):
+            return FileSource(chain.members[snapshot].path)
         return source
 
     def _close_directory(self, name: str) -> None:
@@ -63,29 +81,29 @@ class DirectoryStorage(FileStorage, Snapshots, Clones, Renames):
         volume = self.parse(name)
         if volume.content is Content.rootdir:
             directory = self._root / volume.path.parent
-            self._require_inside(directory)
             permissions.admit_all(directory.parent)
             permissions.reserve_for_containers(directory)
 
     def _grant_to_qemu(self, name: str, *, local: bool) -> None:
-        """Let QEMU reach an image and its bases."""
+        """Let QEMU reach an image and its backing files."""
         if local and permissions.is_reserved_for_containers(self._root / self.parse(name).path.parent):
             return
-        owner, seen = qemu_user.ids(), set()
-        permissions.admit_all(self._root / "images")
-        while name and name not in seen:
-            seen.add(name)
-            path = self.path(name)
-            for directory in {self._root / self.parse(name).path.parent, path.parent}:
-                permissions.admit_qemu(directory)
+        top, owner, path = self._root / "images", qemu_user.ids(), self.path(name)
+        permissions.admit_all(top)
+        for image in (path, *chains.backing_files(path)):
+            # A header may name any file. QEMU reports one that is missing.
+            if not image.is_relative_to(top) or not image.exists():
+                continue
+            for directory in image.parents:
+                if top in directory.parents:
+                    permissions.admit_qemu(directory)
             # On shared storage, libvirt would reset the owner while another node uses the image.
-            if self.options.is_shared and path.lstat().st_uid != owner[0]:
+            if self.options.is_shared and image.lstat().st_uid != owner[0]:
                 try:
-                    os.chown(path, *owner, follow_symlinks=False)
+                    os.chown(image, *owner, follow_symlinks=False)
                 except OSError as error:
                     # The server may map all users to one account, in which case QEMU has access anyway.
-                    log.info("cannot assign %s to QEMU's user: %s", path, error.strerror)
-            name = self._base_of(self._measure(self.parse(name)))
+                    log.info("cannot assign %s to QEMU's user: %s", image, error.strerror)
 
     def _base_of(self, volume: VolumeInfo) -> str:
         return "/".join(volume.volid.partition(":")[2].split("/")[:-2])
@@ -96,9 +114,8 @@ class DirectoryStorage(FileStorage, Snapshots, Clones, Renames):
     async def taken_names(self, vmid: Vmid) -> Collection[str]:
         # Snapshots reserve a name too, because the volume is briefly absent during a rollback.
         directory = self._root / "images" / str(vmid)
-        return await self._in_time(
-            "list", lambda: [path.name.removeprefix(".snapshots-") for path in directory.glob("*")]
-        )
+        names = await self._in_time("list", lambda: [path.name for path in directory.glob("*")])
+        return [_volume_file(name.removeprefix(".snapshots-")) for name in names]
 
     async def create(self, name: str, size_bytes: int) -> None:
         image_format = ImageFormat(self.parse(name).format)
@@ -145,12 +162,22 @@ class DirectoryStorage(FileStorage, Snapshots, Clones, Renames):
         await self._move(self.path(name), self.path(new_name))
         await self._in_time("rename", lambda: self._close_directory(new_name))
 
+    async def rename_snapshots(self, name: str, new_name: str) -> None:
+        old, new = self.path(name), self.path(new_name)
+
+        def parts() -> Sequence[tuple[Path, Path]]:
+            layers = [(file, new.with_name(f"snap-{one}-{new.name}")) for one, file in layers_of(old).items()]
+            return [pair for pair in [(snapshot_directory(old), snapshot_directory(new)), *layers] if pair[0].exists()]
+
+        for pair in await self._in_time("list", parts):
+            await self._move(*pair)
+
     async def _move(self, old: Path, new: Path) -> None:
         def move() -> None:
             with lock_of(self._root):
                 self._require_inside(old.parent)
                 self._make_directory(new.parent)
-                old.rename(new)
+                rename(old, new)
                 with contextlib.suppress(OSError):
                     old.parent.rmdir()
 
@@ -198,7 +225,48 @@ class DirectoryStorage(FileStorage, Snapshots, Clones, Renames):
     async def _copy(self, source: Path, target: Path) -> None:
         await images.copy_tree(source, target)
 
+    async def _chain_with(self, name: str, snapshot: str) -> Chain | None:
+        """Return the volume's chain if the snapshot is one of its layers."""
+        path = self.path(name)
+
+        def read() -> Chain | None:
+            layers = layers_of(path)
+            return Chain.read(self.volid(name), {CURRENT: path, **layers}) if snapshot in layers else None
+
+        return await self._in_time("list", read)
+
+    async def check_delete_snapshot(self, name: str, snapshot: str, *, in_use: bool) -> None:
+        if chain := await self._chain_with(name, snapshot):
+            chain.check_delete(snapshot, in_use=in_use)
+            layer = chain.members[snapshot]
+            if others := await self._in_time("list", lambda: self._overlays(name, layer.path)):
+                raise Refused(
+                    f"{self.volid(others[0])} is an overlay of snapshot '{snapshot}' of {self.volid(name)}",
+                    remedy="remove that volume first, or move it to another storage",
+                )
+            needed = sum(min(layer.used_bytes, chain.members[one].used_bytes) for one in chain.children(snapshot))
+            if needed > (await self.status()).free_bytes:
+                raise QuotaExceeded(
+                    f"merging snapshot '{snapshot}' of {self.volid(name)} needs up to {needed >> 20} MiB",
+                    remedy=f"free up space in {self._root}",
+                )
+
+    async def _delete_layer(self, chain: Chain, snapshot: str) -> None:
+        """Merge a layer with its overlay, by copying the smaller of the two."""
+        layer, children = chain.members[snapshot], [chain.members[one] for one in chain.children(snapshot)]
+        if len(children) == 1 and children[0].used_bytes < layer.used_bytes and not layer.has_snapshots:
+            await chains.merge_down(layer, children[0])
+            await self._in_time("delete snapshot", lambda: rename(layer.path, children[0].path))
+            return
+        for child in children:
+            await chains.merge_up(layer, child)
+        await self._remove(layer.path)
+
     async def delete_snapshot(self, name: str, snapshot: str) -> None:
+        if chain := await self._chain_with(name, snapshot):
+            await self.check_delete_snapshot(name, snapshot, in_use=False)
+            await self._delete_layer(chain, snapshot)
+            return
         if self._is_internal(name):
             if snapshot in await self.list_snapshots(name):
                 await self._qemu_snapshot(name, "-d", snapshot)
@@ -214,7 +282,31 @@ class DirectoryStorage(FileStorage, Snapshots, Clones, Renames):
 
         await self._in_time("delete snapshot", delete, timeout_s=FREE_TIMEOUT_S)
 
+    async def check_rollback(self, name: str, snapshot: str) -> None:
+        if chain := await self._chain_with(name, snapshot):
+            chain.check_rollback(snapshot)
+
+    async def _replace_overlay(self, path: Path, layer: chains.Image) -> None:
+        fresh = snapshot_directory(path) / _PARTIAL
+
+        def prepare() -> None:
+            self._make_directory(fresh.parent)
+            remove(fresh)
+            fresh.touch(0o640)
+
+        def replace() -> None:
+            rename(fresh, path)
+            fresh.parent.rmdir()
+
+        await self._in_time("roll back", prepare)
+        await chains.create_overlay(fresh, layer)
+        await self._in_time("roll back", replace, timeout_s=FREE_TIMEOUT_S)
+
     async def rollback_snapshot(self, name: str, snapshot: str) -> None:
+        if chain := await self._chain_with(name, snapshot):
+            chain.check_rollback(snapshot)
+            await self._replace_overlay(self.path(name), chain.members[snapshot])
+            return
         if self._is_internal(name):
             await self._qemu_snapshot(name, "-a", snapshot)
             return
@@ -225,8 +317,8 @@ class DirectoryStorage(FileStorage, Snapshots, Clones, Renames):
             old = copy.with_name(_REPLACED)
             remove(old)
             if path.is_dir():
-                path.rename(old)
-            copy.replace(path)
+                rename(path, old)
+            rename(copy, path)
             remove(old)
 
         await self._in_time("roll back", replace, timeout_s=FREE_TIMEOUT_S)
@@ -237,9 +329,9 @@ class DirectoryStorage(FileStorage, Snapshots, Clones, Renames):
             return await self._in_time(
                 "list", lambda: sorted(one.name for one in snapshot_directory(path).glob("[!.]*"))
             )
-        if not await self._in_time("stat", path.exists):
-            return []
-        return [snapshot.name for snapshot in (await images.info(path, ImageFormat.qcow2)).snapshots]
+        layers, exists = await self._in_time("list", lambda: (sorted(layers_of(path)), path.exists()))
+        internal = (await images.info(path, ImageFormat.qcow2)).snapshots if exists else ()
+        return [*layers, *(snapshot.name for snapshot in internal)]
 
     def base_name(self, name: str) -> str:
         volume = self.parse(name)
@@ -251,12 +343,14 @@ class DirectoryStorage(FileStorage, Snapshots, Clones, Renames):
     async def make_base(self, name: str) -> None:
         old, new = self.path(name), self.path(self.base_name(name))
 
-        def rename() -> None:
+        def convert() -> None:
             if not new.exists():
-                old.rename(new)
-            new.chmod(0o440)
+                rename(old, new)
+            # An immutable image is read-only already.
+            with contextlib.suppress(PermissionError):
+                new.chmod(0o440)
 
-        await self._in_time("rename", rename)
+        await self._in_time("rename", convert)
 
     def clone_name(self, base: str, vmid: Vmid, label: str) -> str:
         volume = self.parse(base)
@@ -278,11 +372,34 @@ class DirectoryStorage(FileStorage, Snapshots, Clones, Renames):
         wanted = f"{volume.vmid}/{volume.path.name}"
         return [one.volid.partition(":")[2] for one in await self.list(Content.images) if self._base_of(one) == wanted]
 
+    async def dependents(self, name: str) -> Sequence[str]:
+        volume = self.parse(name)
+        is_disk = volume.content is Content.images and not re.search(r"-(state-[^/]*|cloudinit\.\w+)$", name)
+        if not is_disk and volume.content not in (Content.iso, Content.imported):
+            return ()
+        path = self.path(name)
+        return await self._in_time("list", lambda: self._overlays(name, path, *layers_of(path).values()))
+
+    def _overlays(self, name: str, *files: Path) -> Sequence[str]:
+        """Return the volumes other than `name` that read one of these files, directly or through other images."""
+        wanted, own, found = {file.resolve() for file in files}, self.path(name), set()
+        for image in (self._root / "images").glob("[1-9]*/[!.]*.qcow2"):
+            volume = image.with_name(_volume_file(image.name))
+            if volume != own and any(below.resolve() in wanted for below in chains.backing_files(image)):
+                found.add(f"{volume.parent.name}/{volume.name}")
+        return sorted(found)
+
+
+def _volume_file(file: str) -> str:
+    """Return the name of the volume that a file is a part of."""
+    return (parse_layer(file) or (file,))[0]
+
 
 # Options of every type that is built on this driver.
 FILE_OPTIONS: Mapping[str, Option] = {
     **SHARING,
     **RETENTION,
+    **VOLUME_CHAINS,
     "mkdir": Option(flag),
     "create-base-path": Option(flag),
     "format": Option(one_of("qcow2", "raw", "vmdk")),

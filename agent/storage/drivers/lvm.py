@@ -1,4 +1,4 @@
-"""The `lvm` storage driver: thick logical volumes in a volume group, which may be on a shared disk.
+"""The base of the `lvm` and `lvmthin` drivers: logical volumes in a volume group.
 
 LVM does not coordinate hosts. On a shared group, metadata changes therefore take a cluster lock, and a volume is active
 only on the node that uses it.
@@ -10,9 +10,8 @@ from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 
 from agent.host.commands import run
-from agent.storage.driver import Renames, Status, StorageDriver, StorageType, VolumeInfo
+from agent.storage.driver import Renames, Status, StorageDriver, VolumeInfo
 from agent.storage.naming import owner_of_name
-from agent.storage.options import SHARING, Option, flag, identifier, location_option
 from agent.storage.sources import BlockSource
 from kvorum.errors import CommandFailed, Refused
 from kvorum.ids import Vmid
@@ -20,6 +19,7 @@ from kvorum.ids import Vmid
 from .pool import BULK_TIMEOUT_S, COMMAND_TIMEOUT_S, PoolStorage, own_name, round_up
 
 Row = dict[str, str]
+DEVICES = Path("/dev")
 _FIELDS = "lv_name,lv_size,lv_attr,lv_tags,pool_lv,data_percent,metadata_percent"
 
 
@@ -97,31 +97,37 @@ class LvmStorage(PoolStorage, Renames):
 
     async def taken_names(self, vmid: Vmid) -> Collection[str]:
         # Other storages may use the same volume group.
-        return [
-            row["lv_name"]
-            for row in await report("lv", "lv_name", self._group)
-            if owner_of_name(row["lv_name"]) == vmid
-        ]
+        names = {row["lv_name"] for row in await report("lv", "lv_name", self._group)}
+        return [owner for name in names if owner_of_name(owner := self._owner(name, names)) == vmid]
+
+    def _owner(self, volume: str, others: Collection[str]) -> str:
+        """Return the name of the guest volume that a logical volume is a part of."""
+        return volume
 
     def locate(self, name: str, *, snapshot: str = "", local: bool = False) -> BlockSource:
-        return BlockSource(Path("/dev", self._lv(name, snapshot)))
+        return BlockSource(DEVICES / self._lv(name, snapshot))
 
     async def activate(self, name: str, *, snapshot: str = "", local: bool = False) -> BlockSource:
         row = (await self._rows()).get(snapshot_volume(name, snapshot))
         if row is None:
             raise self.missing(name)
-        if not is_active(row):
-            await lvm("lvchange", "-ay", "-K", self._lv(name, snapshot))
-        elif self.options.is_shared and not is_open(row):
-            # Another node may have resized or replaced the volume since it was activated here.
-            await lvm("lvchange", "--refresh", self._lv(name))
+        await self._activate(row)
         return self.locate(name, snapshot=snapshot)
 
+    async def _activate(self, row: Row) -> None:
+        if not is_active(row):
+            await lvm("lvchange", "-ay", "-K", self._lv(row["lv_name"]))
+        elif self.options.is_shared and not is_open(row):
+            # Another node may have resized or replaced the volume since it was activated here.
+            await lvm("lvchange", "--refresh", self._lv(row["lv_name"]))
+
     async def deactivate(self, name: str, *, snapshot: str = "") -> None:
-        if self.options.is_shared or snapshot:
-            row = (await self._rows()).get(snapshot_volume(name, snapshot))
-            if row and is_active(row) and not is_open(row):
-                await lvm("lvchange", "-an", self._lv(name, snapshot))
+        if (self.options.is_shared or snapshot) and (row := (await self._rows()).get(snapshot_volume(name, snapshot))):
+            await self._deactivate(row)
+
+    async def _deactivate(self, row: Row) -> None:
+        if is_active(row) and not is_open(row):
+            await lvm("lvchange", "-an", self._lv(row["lv_name"]))
 
     async def idle_volumes(self) -> Sequence[str]:
         rows = await self._rows()
@@ -155,26 +161,11 @@ class LvmStorage(PoolStorage, Renames):
         if self.section.get_bool("saferemove"):
             if is_open(rows[own_name(name)]):
                 raise Refused(f"{self.volid(name)} is in use", remedy="stop its guest first")
-            await run(
-                ["blkdiscard", "--force", "--zeroout", (await self.activate(name)).path], timeout_s=BULK_TIMEOUT_S
-            )
+            await self._activate(rows[own_name(name)])
+            await run(["blkdiscard", "--force", "--zeroout", self.locate(name).path], timeout_s=BULK_TIMEOUT_S)
         await self._change("lvremove", "-f", self._lv(name))
 
     async def status(self) -> Status:
         (row,) = await report("vg", "vg_size,vg_free", self._group)
         total, free = int(row["vg_size"]), int(row["vg_free"])
         return Status(total, total - free, free)
-
-
-TYPE = StorageType(
-    "lvm",
-    LvmStorage,
-    options={
-        "vgname": location_option(identifier),
-        "base": Option(is_fixed=True),
-        "saferemove": Option(flag),
-        "tagged_only": Option(flag),
-        **SHARING,
-    },
-    is_zeroed=False,
-)

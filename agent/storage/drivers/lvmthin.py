@@ -73,6 +73,10 @@ class ThinStorage(LvmStorage, Snapshots, Clones):
         prefix = f"snap_{own_name(name)}_"
         return [one.removeprefix(prefix) for one in await self._rows() if one.startswith(prefix)]
 
+    async def rename_snapshots(self, name: str, new_name: str) -> None:
+        for snapshot in await self.list_snapshots(name):
+            await lvm("lvrename", self._group, snapshot_volume(name, snapshot), snapshot_volume(new_name, snapshot))
+
     async def make_base(self, name: str) -> None:
         own, base, rows = own_name(name), own_name(self.base_name(name)), await self._rows()
         if own in rows:

@@ -54,3 +54,26 @@ def test_repeating_an_import_changes_nothing():
 )
 def test_conflicts_are_found(existing, node, conflict):
     assert any(conflict in text for item in plan(existing, node)[1].values() for text in item.conflicts)
+
+
+@pytest.mark.parametrize(
+    ("kind", "line", "error", "warning"),
+    [
+        ("qemu-server", "scsi0: san:vm-100-disk-0.qcow2", "", "cannot have new snapshots"),
+        ("qemu-server", "scsi0: nas:100/vm-100-disk-0.qcow2\n[old]\nsnaptime: 1", "", "while the VM is stopped"),
+        ("qemu-server", "scsi0: nas:100/snap-old-vm-100-disk-0.qcow2", "not a volume", ""),
+        ("qemu-server", "[old]\nsnaptime: 1\nscsi0: nas:100/vm-100-disk-0.qed", "invalid volume name", ""),
+        ("qemu-server", "scsi0: moved:100/vm-100-disk-0.raw", "rename disks to images", ""),
+        ("qemu-server", "bios: ovmf\nefidisk0: san:vm-100-disk-0", "", "2 MB UEFI firmware"),
+        ("lxc", "rootfs: san:vm-100-disk-0.qcow2", "cannot use a qcow2 volume", ""),
+    ],
+)
+def test_volume_layouts_are_reported(kind, line, error, warning):
+    storages = "lvm: san\n\tvgname san\n\tsnapshot-as-volume-chain 1\n\n"
+    storages += (
+        "dir: nas\n\tpath /nas\n\tsnapshot-as-volume-chain 1\n\ndir: moved\n\tpath /m\n\tcontent-dirs images=disks\n"
+    )
+    files = {"storage.cfg": storages.encode(), f"nodes/n1/{kind}/100.conf": f"{line}\n".encode()}
+    item = plan_import(files, Cluster({}, ["n1"], {}))[1][-1]
+    assert error in " ".join(item.errors) and bool(error) == bool(item.errors)
+    assert warning in " ".join(item.warnings)
