@@ -41,6 +41,16 @@ def test_uefi_tpm_cloud_init_and_suspend_to_disk(host):
     wait_for(lambda: not host.attempt("ps -o pid= -C swtpm").stdout, "swtpm to exit")
 
 
+def test_default_efi_disk_disk_ids_and_media_changes(host):
+    options = {"bios": "ovmf", "efidisk0": "local:1", "scsihw": "virtio-scsi-single", "scsi1": "local:0.01"}
+    with guests.vm(host, 304, memory=64, ide2="local:cloudinit", net0="virtio", **options) as vm:
+        host.finish(vm.cloudinit.put())
+        assert "vm-304-cloudinit" in monitor(host, 304, "info block")
+        assert 'device_id = "drive-scsi1"' in monitor(host, 304, "info qtree")
+        assert "io_uring" in host.run("ls -l /proc/$(cat /run/libvirt/qemu/kvorum-304.pid)/fd")
+        assert vm.status.current.get()["qmpstatus"] == "running"
+
+
 def test_linked_clone_with_disk_hotplug_and_a_ram_snapshot(host):
     for vmid in (311, 310):
         guests.delete(host, vmid)

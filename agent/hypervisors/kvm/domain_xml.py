@@ -151,7 +151,8 @@ def _generation_id(config: GuestConfig, notes: list[str]) -> Element | None:
     if text == "0":
         return None
     if not pci_layout.is_fixed(config):
-        notes.append("meta: PCI slots are assigned automatically; add 'meta: ctime=0' if this VM is from Proxmox VE")
+        line = "meta: creation-qemu=5.1.0,ctime=0"
+        notes.append(f"meta: PCI slots are assigned automatically; add '{line}' if this VM is from Proxmox VE")
     try:
         return element("genid", text=None if text == "1" else str(uuid.UUID(text)))
     except ValueError:
