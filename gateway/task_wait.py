@@ -18,7 +18,7 @@ from kvorum.errors import KvorumError, Timeout, Unreachable
 from kvorum.v1 import task_pb2
 from kvorum.v1.task_pb2_grpc import TaskServiceStub
 
-from .handlers.shared_parameters import OPTIONAL_TASK, TASK
+from .handlers.shared_parameters import OPTIONAL_TASK, TASK, TASK_OR_OK
 
 log = logging.getLogger(__name__)
 
@@ -39,7 +39,7 @@ PARAMETER: Schema = integer(
 
 def with_task_wait(row: Operation) -> Operation:
     """Add the `wait` parameter if the operation starts a task; otherwise return the operation unchanged."""
-    if row.result not in (TASK, OPTIONAL_TASK):
+    if row.result not in (TASK, OPTIONAL_TASK, TASK_OR_OK):
         return row
     assert NAME not in row.parameters, f"{row.path} already has a {NAME} parameter"
 
@@ -47,7 +47,7 @@ def with_task_wait(row: Operation) -> Operation:
         # An `is_open` operation would treat `wait` as a guest config option.
         rest = {name: value for name, value in call.parameters.items() if name != NAME}
         upid = await row.handler(replace(call, parameters=rest))
-        return await wait_for_task(call, str(upid)) if upid and call.integer(NAME) else upid
+        return await wait_for_task(call, str(upid)) if upid and upid != "OK" and call.integer(NAME) else upid
 
     return replace(row, handler=handle, parameters={**row.parameters, NAME: PARAMETER})
 

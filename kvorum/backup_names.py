@@ -9,7 +9,7 @@ CONFIG_PREFIX = "backup/vzdump-config-"
 TIME_FORMAT = "%Y_%m_%d-%H_%M_%S"
 _FORMAT = re.compile(r"\.(tgz|(?:vma|tar)(?:\.(?:zst|gz|lzo|bz2|xz))?)\Z")
 _OWNER = re.compile(r"backup/vzdump-(?:qemu|lxc)-([1-9][0-9]{2,8})-")
-_STANDARD = re.compile(r"backup/vzdump-((?:qemu|lxc|config)-[\w.-]+)-([0-9_]{10}-[0-9_]{8})")
+_STANDARD = re.compile(r"backup/vzdump-((?:qemu|lxc)-[1-9][0-9]{2,8}|config-[A-Za-z0-9-]+)-([0-9_]{10}-[0-9_]{8})")
 _PBS = re.compile(r"backup/(vm|ct)/([1-9][0-9]{2,8})/([0-9-]{10}T[0-9:]{8}Z)")
 
 
@@ -33,7 +33,8 @@ def parse_backup_name(name: str) -> BackupName | None:
             return BackupName(kind, f"pbs-{match[1]}", int(match[2]), f"{kind}-{match[2]}", time)
     if not name.startswith(("backup/", "/")) or not (suffix := _FORMAT.search(name)):
         return None
-    kind = "config" if name.startswith(CONFIG_PREFIX) else "qemu" if suffix[1].startswith("vma") else "lxc"
+    is_vm = suffix[1].startswith("vma") or name.startswith("backup/vzdump-qemu-")
+    kind = "config" if name.startswith(CONFIG_PREFIX) else "qemu" if is_vm else "lxc"
     vmid = int(match[1]) if (match := _OWNER.match(name)) else 0
     with suppress(ValueError, OverflowError):
         if match := _STANDARD.fullmatch(name[: suffix.start()]):

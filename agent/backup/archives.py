@@ -4,7 +4,7 @@ import asyncio
 import json
 import os
 from collections.abc import AsyncGenerator, Mapping
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
@@ -78,8 +78,7 @@ async def new_volid(storages: Storages, options: BackupOptions, group: str) -> V
         return driver.volid(snapshot_name("vm" if kind == "qemu" else "ct", vmid, now.timestamp()))
     file = f"backup/vzdump-{group}-{now:{TIME_FORMAT}}.{'vma' if group.startswith('qemu') else 'tar'}"
     if isinstance(driver, ResticStorage):
-        if not volumes:
-            await driver.prepare()
+        await driver.prepare()
         return driver.volid(file)
     return driver.volid(file + _SUFFIXES[options["compress"]])
 
@@ -199,6 +198,17 @@ async def stream_of(parts: Pipeline) -> AsyncGenerator[bytes, None]:
     finally:
         running.cancel()
         await asyncio.wait([running])
+
+
+async def extract(space: Workspace, source: Pipeline, path: str) -> AsyncGenerator[bytes, None]:
+    """Yield a file from a tar stream, or a directory as a tar archive. Hard links may need a second reading."""
+    links = space.private / "links.json"
+    for action in ("extract_tar", "extract_links"):
+        async with aclosing(stream_of([*source, space.worker(action, path=path, links=links)])) as chunks:
+            async for data in chunks:
+                yield data
+        if not links.exists():
+            return
 
 
 async def inspect(storages: Storages, space: Workspace, archive: str) -> Contents:

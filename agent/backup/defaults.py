@@ -2,13 +2,15 @@
 
 import asyncio
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 from agent.guests.context import OperationContext
+from agent.storage import Storages
 from agent.store.edit import load
 from kvorum.config import vzdump_conf
-from kvorum.config.backup import BackupOptions
+from kvorum.config.backup import OPTIONS, BackupOptions
 from kvorum.errors import ConfigError
 
 NODE_FILE = Path("/etc/vzdump.conf")
@@ -20,8 +22,18 @@ class Defaults:
     warnings: tuple[str, ...] = ()
 
     def under(self, given: Mapping[str, str]) -> BackupOptions:
-        """Return the given options, completed with the defaults."""
-        return BackupOptions({**self.options, **given})
+        """Return the given options, completed with the defaults. Excluded paths add up. See also `retention`."""
+        options = BackupOptions({**self.options, **given})
+        if self.options["exclude-path"] and given.get("exclude-path"):
+            options["exclude-path"] = f"{self.options['exclude-path']}\n{given['exclude-path']}"
+        return options
+
+    def retention(self, given: Mapping[str, str], storages: Storages) -> str:
+        """Return the given retention, or else the storage's, or else the default one."""
+        section = storages.driver(self.under(given)["storage"]).section
+        return (
+            given.get("prune-backups") or section.get("prune-backups") or self.options["prune-backups"] or "keep-all=1"
+        )
 
 
 async def load_defaults(host: OperationContext) -> Defaults:
@@ -42,6 +54,14 @@ async def load_defaults(host: OperationContext) -> Defaults:
                 raise ConfigError(str(problem), path=path, line=problem.line, remedy="correct the line")
             warnings.append(str(problem))
     return Defaults(options, tuple(warnings))
+
+
+async def default_tmpdir(host: OperationContext) -> str:
+    """Return the scratch directory for reading archives. A mistake in vzdump.conf must not prevent a restore."""
+    with suppress(ConfigError):
+        if await asyncio.to_thread(Path(path := (await load_defaults(host)).options["tmpdir"]).is_dir):
+            return path
+    return OPTIONS["tmpdir"].default
 
 
 def _read_node_file() -> bytes:

@@ -8,11 +8,12 @@ from pathlib import PurePosixPath
 
 from agent.guests.disk_config import Disk, is_common_content, parse_disk, size_of, used_disks
 from agent.guests.inventory import GuestFile, GuestKind
+from agent.guests.unused import own_disks
 from kvorum.config import GuestConfig
 from kvorum.config.properties import parse_bool
 from kvorum.config.snapshots import saved_settings
 from kvorum.errors import InvalidInput
-from kvorum.ids import parse_storage_id
+from kvorum.ids import Volid, parse_storage_id
 
 from .archives import FILES, Contents
 from .vma import damaged
@@ -67,6 +68,8 @@ class NewDisk:
     size_bytes: int
     format: str = ""
     device: str = ""
+    # True for a mount point whose content is not in the backup.
+    is_empty: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +91,8 @@ def plan_restore(contents: Contents, storage: str, overrides: Mapping[str, str],
         if count > 1 and not key.startswith("lxc."):
             config = config.without(key).set(key, config[key])
     hints = {key: rest for key, *rest in _MAP.findall(contents.config.decode(errors="replace"))}
-    attached = {disk.volume for disk in used_disks(old.config, old.kind)} if old else set()
+    # Volume names are reused, so only the same volume under the same key counts as the same disk.
+    attached = {(disk.key, disk.volume) for disk in used_disks(old.config, old.kind)} if old else set()
     disks, generated, warnings, rest = [], {}, [], dict(overrides)
     for disk in used_disks(config, kind):
         device, _, image_format = hints.get(disk.key, (device_name(disk.key), "", ""))
@@ -99,11 +103,17 @@ def plan_restore(contents: Contents, storage: str, overrides: Mapping[str, str],
             disks.append(NewDisk(disk, target, contents.disks[device], image_format, device))
         elif disk.key in hints:
             raise damaged(f"it has no data for {disk.key}")
-        elif kind is GuestKind.container and not why_excluded(disk, kind):
+        elif why_excluded(disk, kind) and (disk.key, disk.volume) in attached and disk.key not in rest:
+            continue
+        elif kind is GuestKind.container and disk.volid:
             disks.append(_container_volume(disk, target, rest.pop(disk.key, "")))
-        elif disk.volid and not is_common_content(disk.volid) and disk.volume not in attached:
-            warnings.append(f"{disk.key} is not in the backup and was removed from the config")
+            if disks[-1].is_empty:
+                warnings.append(f"{disk.key} is not in the backup and was created empty")
+        elif _is_exclusive(disk, kind) and (disk.key, disk.volume) not in attached:
+            warnings.append(f"{disk.key} ({disk.volume}) is not in the backup and was removed from the config")
             config = config.without(disk.key)
+    for key in [key for key in rest if kind is GuestKind.container and re.fullmatch("mp[0-9]+", key)]:
+        disks.append(_container_volume(Disk(key, "", {}), storage or "local", rest.pop(key)))
     if kind is GuestKind.container and not any(one.disk.key == "rootfs" for one in disks):
         raise damaged("its config has no root volume")
     if len({one.device or mount_path(one.disk) for one in disks}) < len(disks):
@@ -118,13 +128,40 @@ def plan_restore(contents: Contents, storage: str, overrides: Mapping[str, str],
 
 
 def _container_volume(disk: Disk, storage: str, override: str) -> NewDisk:
+    is_empty = bool(why_excluded(disk, GuestKind.container))
     if not override:
-        return NewDisk(disk, storage, size_of(disk) or 0)
-    given = parse_disk(disk.key, override if ":" in override else f"{storage}:{override}")
+        return NewDisk(disk, storage, size_of(disk) or 0, is_empty=is_empty)
+    given = parse_disk(disk.key, f"{storage}:{override}" if is_bare_size(disk.key, override) else override)
     if given.wish is None:
         raise InvalidInput(f"{disk.key}: a restore needs a new volume", field=disk.key, remedy="use STORAGE:SIZE")
     merged = Disk(disk.key, disk.volume, {**disk.properties, **given.properties})
-    return NewDisk(merged, given.wish.storage, given.wish.size_bytes, given.properties.get("format", ""))
+    image_format = given.properties.get("format", "")
+    return NewDisk(merged, given.wish.storage, given.wish.size_bytes, image_format, is_empty=is_empty)
+
+
+def is_bare_size(key: str, value: str) -> bool:
+    """Return whether a setting such as `rootfs=8` asks for a container volume without naming its storage."""
+    return bool(re.fullmatch("rootfs|mp[0-9]+", key) and re.match(r"[0-9.]+(,|\Z)", value))
+
+
+def _is_exclusive(disk: Disk, kind: GuestKind) -> bool:
+    """Return whether a disk belongs to one guest, unlike an ISO image or a bind mount."""
+    if disk.volid:
+        return not is_common_content(disk.volid)
+    return not disk.is_cdrom if kind is GuestKind.vm else disk.volume.startswith("/dev/")
+
+
+def replaced_volumes(plan: RestorePlan, old: GuestFile) -> set[Volid]:
+    """Return the volumes of `old` for which the backup has a replacement. All others must be kept."""
+    current, replaced = own_disks(old, old.config), set()
+    included = {disk.key for disk in included_disks(old.config, old.kind)}
+    for one in plan.disks:
+        volid = current.get(one.disk.key)
+        # If the archived volume is now detached or under another key, this key holds a different disk.
+        is_other = volid != one.disk.volume and one.disk.volume in current.values()
+        if volid and one.disk.key in included and not one.is_empty and not is_other:
+            replaced.add(volid)
+    return replaced
 
 
 def _current(config: GuestConfig) -> GuestConfig:

@@ -1,6 +1,7 @@
 """Conversion between archive streams and the snapshots that Proxmox VE keeps on a Proxmox Backup Server.
 
-`proxmox-backup-client` works on files and directories, so a guest's data passes through the scratch directory.
+`proxmox-backup-client` works on files and directories, so a guest's data passes through the scratch directory. Only
+restored disks are streamed.
 """
 
 import re
@@ -51,7 +52,6 @@ async def reader(driver: PbsStorage, space: Workspace, name: str) -> Pipeline:
         await space.guard_space(driver.download(name, tree := space.private / _TREE))
         return [Stage(["tar", "--create", "--file=-", *TAR_OPTIONS, f"--directory={tree}", "."])]
     files, sizes = await inspect(driver, space, name)
-    disks = {device: {"path": space.private / f"{device}.img"} for device in sizes}
-    for address in disks.values():
-        await space.guard_space(driver.download(name, address["path"]))
-    return [space.worker("pack_vma", files=files, disks=disks, uuid="0" * 32)]
+    disks = {device: {"size": size} for device, size in sizes.items()}
+    (members := space.private / "members").write_text("".join(f"{device}.img\n" for device in sizes))
+    return [await driver.reader(name, members), space.worker("pack_vma", files=files, disks=disks, uuid="0" * 32)]

@@ -32,12 +32,9 @@ def mark(volumes: Iterable[VolumeInfo], rules: Mapping[str, int], wanted: Select
     return dict(sorted(marks.items()))
 
 
-def rules_of(storages: Storages, storage: str, retention: str) -> dict[str, int]:
-    return parse_retention(retention or storages.driver(storage).section.get("prune-backups", ""))
-
-
 async def plan(storages: Storages, storage: str, retention: str, wanted: Selector) -> dict[Volid, str]:
-    return mark(await storages.list(storage, "backup"), rules_of(storages, storage, retention), wanted)
+    rules = parse_retention(retention or storages.driver(storage).section.get("prune-backups", ""))
+    return mark(await storages.list(storage, "backup"), rules, wanted)
 
 
 async def remove(storages: Storages, handle: TaskHandle, storage: str, marks: Mapping[Volid, str]) -> None:

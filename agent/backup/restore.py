@@ -34,9 +34,10 @@ from kvorum.errors import CommandFailed, InvalidInput, KvorumError, NotFound, Re
 from kvorum.ids import Vmid, Volid, parse_volid
 
 from . import archives
-from .guest_config import FIRMWARE_KEYS, NewDisk, RestorePlan, firewall_path, mount_path, plan_restore
+from .defaults import default_tmpdir
+from .guest_config import FIRMWARE_KEYS, NewDisk, RestorePlan, firewall_path, mount_path, plan_restore, replaced_volumes
 from .scratch import Workspace, uninterrupted, workspace
-from .volumes import disk_address, tar_extractor
+from .volumes import UnpackErrors, disk_address, tar_extractor
 
 REVERT_FIREWALL = "backup-revert-firewall"
 # Checks the plan against the guest that it replaces, and may change it.
@@ -54,6 +55,7 @@ class RestoreSpec:
     bytes_per_s: int = 0
     overrides: Mapping[str, str] = field(default_factory=dict)
     with_firewall: bool = True
+    ignore_unpack_errors: bool = False
 
 
 async def check_replaceable(host: OperationContext, vmid: Vmid, kind: GuestKind) -> GuestFile:
@@ -76,7 +78,7 @@ async def restore_guest(
         old = None if new else await check_replaceable(host, spec.vmid, kind)
         if new:
             await new.write(handle, GuestConfig())
-        async with workspace(handle) as space:
+        async with workspace(handle, await default_tmpdir(host)) as space:
             contents = await archives.inspect(storages, space, spec.archive)
             plan = await review(plan_restore(contents, spec.storage, spec.overrides, old), old)
             config = await _with_identity(host, plan, spec)
@@ -152,17 +154,31 @@ async def _fill(
                 )
             else:
                 trees[mount_path(one.disk)] = await enter(mounted(storages, volid))
+        errors = UnpackErrors()
         if plan.kind is GuestKind.vm:
             sink = [space.worker("unpack_vma", disks=disks, bytes_per_s=spec.bytes_per_s)]
         else:
-            sink = [space.worker("relay_tar", bytes_per_s=spec.bytes_per_s), tar_extractor(space, plan.config, trees)]
+            tar = errors.watching(tar_extractor(space, plan.config, trees))
+            tar = replace(tar, ok_codes=(0, 1, 2)) if spec.ignore_unpack_errors else tar
+            sink = [space.worker("relay_tar", bytes_per_s=spec.bytes_per_s), tar]
         try:
             await run_pipeline([*await archives.reader(storages, space, spec.archive), *sink])
+            if errors.is_full:
+                raise CommandFailed("no space left on a volume")
         except CommandFailed as error:
-            remedy = "check the archive with 'kvorum backup verify', and the free space on the target"
-            raise CommandFailed(f"cannot restore {spec.archive}: {error.message}", remedy=remedy) from error
+            message = f"cannot restore {spec.archive}: {error.message}"
+            raise CommandFailed(message, remedy=_remedy(errors, plan)) from error
         for tree in trees.values():
             await images.sync(tree)
+
+
+def _remedy(errors: UnpackErrors, plan: RestorePlan) -> str:
+    if errors.is_full:
+        sizes = " or ".join(f"{one.disk.key}={one.storage}:SIZE" for one in plan.disks if not one.is_empty)
+        return f"restore into a larger volume with {sizes} (in GiB), and check the storage's free space"
+    if errors.is_denied:
+        return "skip the files that this container may not own, such as device nodes, with 'ignore-unpack-errors'"
+    return "check the archive with 'kvorum backup verify', and the free space on the target"
 
 
 async def _cloudinit_drives(
@@ -207,9 +223,9 @@ async def _replace(
     host: OperationContext, handle: TaskHandle, old: GuestFile, config: GuestConfig, plan: RestorePlan
 ) -> None:
     """Switch to the restored config and free the replaced disks. Disks that the backup lacks are kept."""
-    blocks, restored = (old.config, *old.config.sections), {one.disk.key for one in plan.disks}
+    blocks = (old.config, *old.config.sections)
     attached = set(own_disks(old, config).values())
-    obsolete = {volid for key, volid in own_disks(old, old.config).items() if key in restored} - attached
+    obsolete = replaced_volumes(plan, old) - attached
     kept = {volid for block in blocks for volid in own_disks(old, block).values()} - obsolete
     for index, volid in enumerate(sorted(kept - attached)):
         handle.log(f"keeping {volid} as unused{index}")

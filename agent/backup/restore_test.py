@@ -58,7 +58,8 @@ def is_copy(file: GuestFile) -> bool:
 
 
 async def isolate(plan: RestorePlan, _old: GuestFile | None = None) -> RestorePlan:
-    config, restored = plan.config, {one.disk.key for one in plan.disks} | plan.generated.keys()
+    disks = tuple(one for one in plan.disks if not one.is_empty)
+    config, restored = plan.config, {one.disk.key for one in disks} | plan.generated.keys()
     dropped = {disk.key for disk in used_disks(config, plan.kind)} - restored
     dropped |= {
         key for key in config if _DROPPED.fullmatch(key) or (key.startswith("serial") and config[key] != "socket")
@@ -66,7 +67,7 @@ async def isolate(plan: RestorePlan, _old: GuestFile | None = None) -> RestorePl
     if (boot := config.get("boot", "")).startswith("order="):
         order = [key for key in boot.removeprefix("order=").split(";") if key in restored]
         config = config.set("boot", f"order={';'.join(order)}") if order else config.without("boot")
-    return replace(plan, config=config.without(*dropped).set("tags", _TAG), warnings=())
+    return replace(plan, config=config.without(*dropped).set("tags", _TAG), disks=disks, warnings=())
 
 
 async def _review(plan: RestorePlan, _old: GuestFile | None) -> RestorePlan:

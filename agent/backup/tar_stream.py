@@ -11,6 +11,7 @@ from kvorum.errors import InvalidInput, NotFound
 CONFIG_DIRECTORY = PurePosixPath("/etc/vzdump")
 CONFIG_MAX = 1 << 20
 LISTING_MAX = 20_000
+_END = bytes(2 * tarfile.BLOCKSIZE)
 
 
 def config_members(files: Mapping[str, bytes]) -> bytes:
@@ -59,32 +60,72 @@ def list_directory(stream: IO[bytes], directory: str) -> list[dict[str, Any]]:
     return [found[path] for path in sorted(found)]
 
 
-def extract(stream: IO[bytes], name: str, output: IO[bytes]) -> None:
-    """Write a file's content, or a directory as a tar archive."""
-    wanted, result = PurePosixPath("/", name), None
+def extract(stream: IO[bytes], name: str, output: IO[bytes]) -> dict[str, list[str]]:
+    """Write a file's content, or a directory as a tar archive.
+
+    A hard link's content is stored under its first name. Returns the links whose first name is not extracted, by that
+    name. If there are any, `extract_links` must complete the output.
+    """
+    wanted, is_found, links = PurePosixPath("/", name), False, dict[str, list[str]]()
     for archive, member, path in _members(stream):
         if not path.is_relative_to(wanted):
             continue
-        if path == wanted and member.isreg():
+        is_found = True
+        if member.islnk() and not (first := PurePosixPath("/", member.linkname)).is_relative_to(wanted):
+            links.setdefault(str(first), []).append(member.name)
+        elif path != wanted or member.isdir():
+            _write_member(archive, member, output)
+        elif member.isreg():
             shutil.copyfileobj(_content(archive, member), output)
             break
-        if path == wanted and not member.isdir():
+        else:
             what = f"a link to {member.linkname}; restore that path" if member.linkname else "a special file"
             raise InvalidInput(f"{wanted} is {what}")
-        result = result or tarfile.open(fileobj=output, mode="w|")  # noqa: SIM115 - closed only if complete
-        content = _content(archive, member) if member.isreg() else None
-        if member.issparse():
-            member.type = tarfile.REGTYPE
-            member.pax_headers = {key: value for key, value in member.pax_headers.items() if key.startswith("SCHILY.")}
-        result.addfile(member, content)
-        _forget_members(result)
     else:
-        if result is None:
+        if not is_found:
             raise NotFound(f"{wanted} is not in the backup")
-        result.close()
+        if not links:
+            output.write(_END)
     # The decompressor verifies its checksum only at the end.
     while stream.read(1 << 20):
         pass
+    return links
+
+
+def extract_links(stream: IO[bytes], name: str, links: Mapping[str, list[str]], output: IO[bytes]) -> None:
+    """Complete the output of `extract` from a second reading of the archive."""
+    pending, is_file = dict(links), False
+    for archive, member, path in _members(stream):
+        if member.islnk() or not (names := pending.pop(str(path), [])):
+            continue
+        if is_file := PurePosixPath("/", names[0]) == PurePosixPath("/", name):
+            if not member.isreg():
+                raise InvalidInput(f"{name} is a special file")
+            shutil.copyfileobj(_content(archive, member), output)
+            continue
+        member.name = names[0]
+        _write_member(archive, member, output)
+        member.type, member.linkname, member.size = tarfile.LNKTYPE, names[0], 0
+        for other in names[1:]:
+            member.name = other
+            _write_member(archive, member, output)
+    for first, names in pending.items():
+        raise tarfile.ReadError(f"{names[0]} links to {first}, which is missing")
+    if not is_file:
+        output.write(_END)
+
+
+def _write_member(archive: tarfile.TarFile, member: tarfile.TarInfo, output: IO[bytes]) -> None:
+    content = _content(archive, member) if member.isreg() else None
+    if member.issparse():
+        member.type = tarfile.REGTYPE
+    # These would override the member's name and size.
+    stale = ("path", "linkpath", "size", "GNU.sparse.")
+    member.pax_headers = {key: value for key, value in member.pax_headers.items() if not key.startswith(stale)}
+    output.write(member.tobuf())
+    if content:
+        shutil.copyfileobj(content, output)
+        output.write(bytes(-member.size % tarfile.BLOCKSIZE))
 
 
 def _members(stream: IO[bytes]) -> Iterator[tuple[tarfile.TarFile, tarfile.TarInfo, PurePosixPath]]:

@@ -4,7 +4,7 @@ import fnmatch
 import re
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path, PurePosixPath
 
 from agent.host.pipeline import Stage
@@ -60,6 +60,23 @@ def _within(place: PurePosixPath, patterns: Sequence[str]) -> Iterator[str]:
     for parts in (PurePosixPath(one).parts[1:] for one in patterns if one.startswith("/")):
         if all(map(fnmatch.fnmatchcase, place.parts, parts)):
             yield "/".join(parts[len(place.parts) :]) or "*"
+
+
+@dataclass
+class UnpackErrors:
+    """The kinds of error that tar has reported."""
+
+    is_full: bool = False
+    is_denied: bool = False
+
+    def watching(self, stage: Stage) -> Stage:
+        def on_line(line: str) -> bool:
+            # After a short write, tar reports only the byte counts.
+            self.is_full |= any(text in line for text in ("No space left", "quota exceeded", "Wrote only"))
+            self.is_denied |= any(text in line for text in ("Operation not permitted", "Cannot change ownership"))
+            return stage.on_line(line)
+
+        return replace(stage, on_line=on_line)
 
 
 def tar_extractor(space: Workspace, config: GuestConfig, trees: Mapping[PurePosixPath, Path]) -> Stage:

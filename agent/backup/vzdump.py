@@ -15,6 +15,7 @@ from agent.storage import Storages
 from agent.store.edit import load
 from agent.tasks import TaskHandle
 from kvorum.config.backup import SELECTORS, BackupOptions, render_notes
+from kvorum.config.retention import parse_retention
 from kvorum.config.user_cfg import USER_CFG, UserConfig
 from kvorum.errors import KvorumError, Locked, NotFound, Refused, TaskFailed
 from kvorum.ids import Vmid, Volid
@@ -34,6 +35,8 @@ class BackupContext:
     notify: Callable[[Notification], Awaitable[None]]
     # Starts a backup on another node and returns its UPID.
     start_on: Callable[[str, Mapping[str, str]], Awaitable[str]]
+    # Returns the lines that a task has logged.
+    log_of: Callable[[str], Awaitable[list[str]]]
     # One task at a time runs on a node, to limit the load on its disks.
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
@@ -83,7 +86,7 @@ class BackupRun:
             self.handle.log(f"ERROR: {self._errors[-1]}")
 
     async def _abort_hook(self, hook: Awaitable[None]) -> None:
-        """Run an abort phase. Its failure is only logged, so that the task's error names the original cause."""
+        """Run a closing phase. Its failure is only logged, so that the task's error names the original cause."""
         try:
             await hook
         except KvorumError as error:
@@ -123,6 +126,7 @@ class BackupRun:
 
     async def _back_up(self, file: GuestFile) -> None:
         host, options, kind = self.context.host, self.options, archives.TYPES[file.kind]
+        first_line = len(await self.context.log_of(self.handle.upid)) if options["script"] else 0
         self.handle.log(f"starting backup of guest {file.vmid} ({kind}, mode {options['mode']})")
         storages = await host.storages()
         volid = await archives.new_volid(storages, options, f"{kind}-{file.vmid}")
@@ -144,13 +148,26 @@ class BackupRun:
                     raise
                 self.handle.warn(f"{error.message}; starting again with the stopped guest")
                 await write()
+            if options.flag("restore-test"):
+                await restore_test.run_test(host, self.handle, file.vmid, volid, options)
+            await self._finish(storages, volid)
             await hook("backup-end")
         except BaseException:
             await self._abort_hook(hook("backup-abort"))
             raise
-        if options.flag("restore-test"):
-            await restore_test.run_test(host, self.handle, file.vmid, volid, options)
-        await self._finish(storages, volid)
+        finally:
+            if options["script"]:
+                await self._abort_hook(self._log_hook(hook, env, volid, first_line))
+
+    async def _log_hook(
+        self, hook: Callable[..., Awaitable[None]], env: Mapping[str, str], volid: Volid, first_line: int
+    ) -> None:
+        """Run the phase `log-end` with a temporary file that holds the guest's part of the task log."""
+        lines = (await self.context.log_of(self.handle.upid))[first_line:]
+        async with workspace(self.handle, self.options["tmpdir"]) as space:
+            path = space.private / f"{volid.rpartition('/')[2].partition('.')[0]}.log"
+            path.write_text("".join(f"{line}\n" for line in lines))
+            await hook("log-end", env={**env, "LOGFILE": str(path)})
 
     async def _back_up_config(self) -> None:
         host = self.context.host
@@ -167,13 +184,10 @@ class BackupRun:
         """Record a successful backup and prune its group."""
         self._written.append(volid)
         self.handle.log(f"finished {volid}")
-        storage, group, retention = (
-            self.options["storage"],
-            archives.archive_name(volid).group,
-            self.options["prune-backups"],
-        )
+        storage, group = self.options["storage"], archives.archive_name(volid).group
         try:
-            if self.options.flag("remove") and prune.rules_of(storages, storage, retention):
+            retention = self.defaults.retention(self.requested, storages)
+            if self.options.flag("remove") and parse_retention(retention):
                 marks = await prune.plan(storages, storage, retention, lambda name: name.group == group)
                 # After a clock change, the new backup may not have the latest time.
                 marks.pop(volid, None)

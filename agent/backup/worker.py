@@ -59,8 +59,23 @@ def _encoded(files: Mapping[str, str]) -> dict[str, bytes]:
     return {name: text.encode("latin-1") for name, text in files.items()}
 
 
+class _PipedDisk:
+    """A disk whose whole content comes next on stdin."""
+
+    def __init__(self, size: int) -> None:
+        self.size = size
+
+    def is_hole(self, offset: int, length: int) -> bool:
+        return False
+
+    def read(self, offset: int, into: memoryview) -> None:
+        if _stdin().readinto(into) != len(into):
+            raise vma.damaged("a disk is shorter than declared")
+
+
 def pack_vma(files: Mapping[str, str], disks: Mapping[str, Address], uuid: str, bytes_per_s: int = 0) -> None:
-    opened = {name: _open(address) for name, address in disks.items()}
+    """Write an archive. Disks whose address is only a `size` are read from stdin, one after another."""
+    opened = {name: _PipedDisk(int(one["size"])) if "size" in one else _open(one) for name, one in disks.items()}
     devices = {number: vma.Device(name, disk.size) for number, (name, disk) in enumerate(opened.items(), 1)}
     header = vma.Header(bytes.fromhex(uuid), int(time.time()), _encoded(files), devices)
     sys.stdout.buffer.write(vma.encode_header(header))
@@ -76,6 +91,8 @@ def pack_vma(files: Mapping[str, str], disks: Mapping[str, Address], uuid: str, 
             sys.stdout.buffer.writelines(parts)
             done += length
             meter.add(sum(map(len, parts)), done / total)
+    if _stdin().read(1):
+        raise vma.damaged("a disk is longer than declared")
 
 
 def unpack_vma(disks: Mapping[str, Address] | None = None, bytes_per_s: int = 0) -> None:
@@ -136,8 +153,14 @@ def list_tar(path: str) -> None:
     json.dump(tar_stream.list_directory(_stdin(), path), sys.stdout)
 
 
-def extract_tar(path: str) -> None:
-    tar_stream.extract(_stdin(), path, sys.stdout.buffer)
+def extract_tar(path: str, links: str) -> None:
+    """Extract a path. Creates the file `links` if `extract_links` must follow."""
+    if found := tar_stream.extract(_stdin(), path, sys.stdout.buffer):
+        Path(links).write_text(json.dumps(found))
+
+
+def extract_links(path: str, links: str) -> None:
+    tar_stream.extract_links(_stdin(), path, json.loads(Path(links).read_bytes()), sys.stdout.buffer)
 
 
 def run_in_tree(root: str, mounts: Mapping[str, str], argv: Sequence[str], owner: Sequence[int] = ()) -> None:
@@ -166,6 +189,7 @@ _ACTIONS: Sequence[Callable[..., None]] = (
     relay_tar,
     list_tar,
     extract_tar,
+    extract_links,
     run_in_tree,
 )
 

@@ -17,8 +17,8 @@ from agent.access.authz.policy import require
 from agent.access.authz.requirements import Principal, Requirement, all_of, missing_permission, perm
 from agent.access.caller import current_caller
 from agent.backup import archives, cluster_config, dump, prune, restore, restore_test
-from agent.backup.defaults import load_defaults
-from agent.backup.guest_config import RestorePlan
+from agent.backup.defaults import default_tmpdir, load_defaults
+from agent.backup.guest_config import RestorePlan, is_bare_size
 from agent.backup.jobs import Scheduler
 from agent.backup.permissions import needs_of_plan
 from agent.backup.scratch import REMOVE_SCRATCH, Pipeline, Workspace, remove_scratch, workspace
@@ -29,6 +29,7 @@ from agent.notifications.dispatcher import Dispatcher
 from agent.notifications.watching import NotificationWatcher
 from agent.rpc.errors import unreachable
 from agent.tasks import TaskHandle
+from agent.tasks.files import MAX_LOG_LINES
 from agent.tasks.inline import InlineHandle
 from kvorum.config import GuestConfig
 from kvorum.config.backup import OPTIONS, BackupOptions, parse_options
@@ -79,7 +80,7 @@ class BackupService(backup_pb2_grpc.BackupServiceServicer):
         self.forwarding, self.once = Forwarding(context), IdempotencyGuard(context)
         notify = Dispatcher(NotificationWatcher(registry.core, registry.events).load).notify
         self._context = BackupContext(
-            self._host, lambda: context.require_identity().cluster_name, notify, self._start_on
+            self._host, lambda: context.require_identity().cluster_name, notify, self._start_on, self._log_of
         )
         self._job_tasks: dict[str, str] = {}
 
@@ -109,8 +110,7 @@ class BackupService(backup_pb2_grpc.BackupServiceServicer):
         options = defaults.under({"storage": request.storage} if request.storage else {})
         found = {name: options[name] for name in DEFAULTABLE if options[name]}
         if any(asker.may(f"/storage/{found['storage']}", f"Datastore.{one}") for one in ("Audit", "AllocateSpace")):
-            section = (await self._host.storages()).driver(found["storage"]).section
-            found.setdefault("prune-backups", section.get("prune-backups") or "keep-all=1")
+            found["prune-backups"] = defaults.retention({"storage": found["storage"]}, await self._host.storages())
         else:
             del found["storage"]
         if not asker.may("/", "Sys.Audit"):
@@ -158,7 +158,7 @@ class BackupService(backup_pb2_grpc.BackupServiceServicer):
         self.forwarding.require_guests_here()
         asker = await self._asker()
         _authorize_restore(request, asker, is_new=old is None)
-        check_config(request.config, kind)
+        check_config({k: f"local:{v}" if is_bare_size(k, v) else v for k, v in request.config.items()}, kind)
         if old:
             await restore.check_replaceable(host, vmid, kind)
         new = None if old else await checked_reservation(host, vmid, kind, request.pool)
@@ -170,6 +170,7 @@ class BackupService(backup_pb2_grpc.BackupServiceServicer):
             request.start,
             request.bytes_per_second,
             dict(request.config),
+            ignore_unpack_errors=request.ignore_unpack_errors,
         )
         work = partial(restore.restore_guest, host, spec=spec, new=new, review=partial(_review, asker, vmid))
         upid = self._start(worker_type(kind.task_prefix, "restore"), str(vmid), work)
@@ -188,8 +189,9 @@ class BackupService(backup_pb2_grpc.BackupServiceServicer):
 
     @_on_node
     async def ListBackupFiles(self, request: pb.ListBackupFilesRequest, context: Any) -> pb.ListBackupFilesResponse:
-        async with workspace(InlineHandle()) as space:
-            rows = json.loads(await archives.output_of(await self._file_pipeline(space, "list_tar", request)))
+        async with workspace(InlineHandle(), await default_tmpdir(self._host)) as space:
+            listing = space.worker("list_tar", path=os.fsdecode(request.path))
+            rows = json.loads(await archives.output_of([*await self._tar_of(space, request.archive), listing]))
         files = (
             pb.BackupFile(
                 path=os.fsencode(row["path"]), type=row["type"], size_bytes=row["size"], change_time=row["mtime"]
@@ -205,9 +207,10 @@ class BackupService(backup_pb2_grpc.BackupServiceServicer):
             async for response in self.forwarding.stream(node, Stub, "DownloadBackupFile", request):
                 yield response
             return
+        path = os.fsdecode(request.path)
         async with (
-            workspace(InlineHandle()) as space,
-            aclosing(archives.stream_of(await self._file_pipeline(space, "extract_tar", request))) as chunks,
+            workspace(InlineHandle(), await default_tmpdir(self._host)) as space,
+            aclosing(archives.extract(space, await self._tar_of(space, request.archive), path)) as chunks,
         ):
             async for data in chunks:
                 yield pb.DownloadBackupFileResponse(data=data)
@@ -271,11 +274,10 @@ class BackupService(backup_pb2_grpc.BackupServiceServicer):
             lambda name: request.vmid in (0, name.vmid) and request.type in ("", name.type),
         )
 
-    async def _file_pipeline(self, space: Workspace, action: str, request: Any) -> Pipeline:
-        if archives.guest_kind(request.archive) is GuestKind.vm:
+    async def _tar_of(self, space: Workspace, archive: str) -> Pipeline:
+        if archives.guest_kind(archive) is GuestKind.vm:
             raise Unsupported("single files can be restored only from container backups", remedy="restore to a new VM")
-        source = await archives.reader(await self._host.storages(), space, request.archive)
-        return [*source, space.worker("relay_tar"), space.worker(action, path=os.fsdecode(request.path))]
+        return [*await archives.reader(await self._host.storages(), space, archive), space.worker("relay_tar")]
 
     async def _local_guests(self, options: BackupOptions) -> list[Vmid]:
         return [file.vmid for file in await selected_guests(self._host, options) if file.node == self._host.node()]
@@ -290,6 +292,9 @@ class BackupService(backup_pb2_grpc.BackupServiceServicer):
         except grpc.aio.AioRpcError as error:
             raise unreachable(error, node) from error
         raise Refused("the guest keeps moving between nodes", remedy="try again")
+
+    async def _log_of(self, upid: str) -> list[str]:
+        return [text for _, text in (await self._tasks.log_page(upid, limit=MAX_LOG_LINES)).lines]
 
     async def _asker(self) -> Principal:
         return await self._registry.access.asker(current_caller(), bypass_cache=True)
@@ -308,8 +313,9 @@ def _authorize_restore(request: pb.RestoreBackupRequest, asker: Principal, *, is
         if is_new
         else [perm(path, "VM.Allocate", "VM.Backup", is_any_enough=True)]
     )
-    # The plan's review decides whether the container may be privileged.
-    needs += needs_of_settings(vmid, {k: v for k, v in request.config.items() if k != "unprivileged"}, path=path)
+    # The plan's review decides whether the container may be privileged, and knows the storage of a bare size.
+    settings = {k: v for k, v in request.config.items() if k != "unprivileged" and not is_bare_size(k, v)}
+    needs += needs_of_settings(vmid, settings, path=path)
     require(all_of(*needs, *([perm(path, "VM.PowerMgmt")] if request.start else [])), None, asker)
 
 

@@ -8,7 +8,7 @@ from typing import Any
 from gateway.call import Call
 from gateway.errors import invalid_parameters
 from gateway.files import Download
-from gateway.handlers.shared_parameters import NODE_PATH, TASK
+from gateway.handlers.shared_parameters import NODE_PATH, TASK, TASK_OR_OK
 from gateway.operation import Handler, HandlingNode, Operation
 from gateway.parameters import as_settings
 from gateway.rpc_operation import rpc_operation
@@ -52,6 +52,8 @@ async def create(call: Call) -> Value:
 async def restore(call: Call, kind: str, settings: Mapping[str, str]) -> Value:
     """Handle a guest creation request that names an archive."""
     call.refuse("password", "ssh-public-keys")
+    if call.flag("live-restore"):
+        raise invalid_parameters({"live-restore": "live restore is not supported; use start=1"})
     if not (archive := call.text("archive") or call.text("ostemplate")):
         raise invalid_parameters({"archive" if kind == "qemu" else "ostemplate": "name the backup to restore"})
     request = pb.RestoreBackupRequest(
@@ -66,6 +68,7 @@ async def restore(call: Call, kind: str, settings: Mapping[str, str]) -> Value:
         pool=call.text("pool"),
         bytes_per_second=int(1024 * call.number("bwlimit")),
         config=settings,
+        ignore_unpack_errors=call.flag("ignore-unpack-errors"),
     )
     return (await call.agent.ask(Stub, "RestoreBackup", request)).task
 
@@ -160,7 +163,7 @@ OPERATIONS = (
         "Back up guests",
         create,
         parameters={**NODE_PATH, **option_schemas(OPTIONS)},
-        result=text("The task's UPID, or OK if no selected guest is on the node"),
+        result=TASK_OR_OK,
     ),
     rpc_operation(
         "GET",

@@ -93,6 +93,8 @@ async def create(call: Call, kind: str) -> Value:
             return await backups.restore(call, kind, request_settings(call, kind))
         except AlreadyExists as error:
             raise already_exists(kind, vmid, error) from error
+    for name in filter(call.flag, ("live-restore", "ignore-unpack-errors")):
+        raise invalid_parameters({name: "applies only to a restore"})
     if call.flag("force"):
         raise invalid_parameters({"force": "overwriting an existing guest is not supported; delete it first"})
     settings = request_settings(call, kind)
@@ -157,11 +159,17 @@ _COMMON_CREATE_PARAMETERS: dict[str, Schema] = {
     "start": flag(default=False),
 }
 _CREATE_PARAMETERS: dict[str, dict[str, Schema]] = {
-    "qemu": {**_COMMON_CREATE_PARAMETERS, **_CDROM, "archive": text(optional=True)},
+    "qemu": {
+        **_COMMON_CREATE_PARAMETERS,
+        **_CDROM,
+        "archive": text(optional=True),
+        "live-restore": flag("Not supported; must be 0", optional=True),
+    },
     "lxc": {
         **_COMMON_CREATE_PARAMETERS,
         "ostemplate": text("Volume ID of the container template", optional=True),
         "restore": flag(optional=True),
+        "ignore-unpack-errors": flag("In a restore, skip files that cannot be created", optional=True),
         "password": text("Password of root in the container", optional=True),
         "ssh-public-keys": text("Authorized keys of root, one per line", optional=True),
     },

@@ -15,6 +15,7 @@ DIGEST = text(
 )
 # Result schema of operations that start a task.
 TASK = text("UPID of the task that performs the operation")
+TASK_OR_OK = text("UPID of the task, or OK if there is nothing to do on the node")
 OPTIONAL_TASK = text("UPID of the task, or null if the operation has already succeeded", optional=True)
 SID = text("HA resource ID: vm:100, ct:101 or a bare guest ID", pattern=r"(?:(?:vm|ct):)?[1-9][0-9]{2,8}")
 

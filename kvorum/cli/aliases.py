@@ -54,8 +54,11 @@ def _backup_arguments(program: str, words: Words) -> Words:
         return [*command, *plain, f"--node={here}", *(f"--{name}={value}" for name, value in pairs)]
     command += plain if program == "qmrestore" else plain[:0:-1]
     for name, value in pairs:
-        if name in ("force", "unique", "start"):
+        if name in ("force", "unique", "start", "ignore-unpack-errors"):
             command += [f"--{name}"] if parse_bool(value, field=name) else []
+        elif name == "live-restore":
+            if parse_bool(value, field=name):
+                raise Unsupported("live restore is not supported", remedy="use --start 1")
         else:
             command.append(f"--{name}={value}" if name in ("storage", "pool", "bwlimit") else f"{name}={value}")
     return command

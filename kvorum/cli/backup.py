@@ -2,6 +2,7 @@
 
 import sys
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -14,7 +15,7 @@ from kvorum.cli.progress import finish
 from kvorum.cli.session import Session
 from kvorum.cli.volume import node_option
 from kvorum.config.backup import JOB_OPTIONS, NOT_APPLIED, OPTIONS, BackupOptions, Setting, parse_options
-from kvorum.errors import InvalidInput, KvorumError, NotFound, Refused, TaskFailed
+from kvorum.errors import InvalidInput, KvorumError, NotFound, Refused, TaskFailed, Timeout
 
 if TYPE_CHECKING:
     from kvorum.v1.backup_job_pb2 import BackupJob
@@ -73,6 +74,13 @@ def _check_selection(session: Session, name: str) -> "BackupJob":
     return found
 
 
+def _wait_quietly(session: Session, upid: str) -> None:
+    while True:
+        with suppress(Timeout):
+            session.client.tasks.wait(upid)
+            return
+
+
 def _run(session: Session, values: Mapping[str, str], node: str, *, wait: bool, output: str) -> None:
     """Start a backup on each node that has selected guests. One node's failure does not affect the others."""
     options, tasks, errors = parse_options(values), [], []
@@ -89,7 +97,7 @@ def _run(session: Session, values: Mapping[str, str], node: str, *, wait: bool, 
     for upid in filter(None, tasks):
         try:
             if wait and options.flag("quiet"):
-                session.client.tasks.wait(upid, timeout_s=7 * 86400)
+                _wait_quietly(session, upid)
             else:
                 finish(session, upid, wait=wait, output=output)
         except TaskFailed as error:
@@ -176,6 +184,7 @@ def list_backups(session: Session, storage: str, vmid: int, node: str, output: s
 @click.option("--force", is_flag=True, help="Replace an existing guest, including its snapshots.")
 @click.option("--unique", is_flag=True, help="Generate new MAC addresses.")
 @click.option("--start", is_flag=True, help="Start the guest afterwards.")
+@click.option("--ignore-unpack-errors", is_flag=True, help="Skip a container's files that cannot be created.")
 @click.option("--pool", default="", help="Add the new guest to this pool.")
 @click.option("--bwlimit", default=0, type=click.IntRange(0, 2**40), help="Limit in KiB/s.")
 @node_option

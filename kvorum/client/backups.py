@@ -50,6 +50,7 @@ class BackupApi:
         pool: str = "",
         bytes_per_second: int = 0,
         config: Mapping[str, str] | None = None,
+        ignore_unpack_errors: bool = False,
         idempotency_key: str = "",
     ) -> str:
         request = pb.RestoreBackupRequest(
@@ -63,6 +64,7 @@ class BackupApi:
             pool=pool,
             bytes_per_second=bytes_per_second,
             config=config,
+            ignore_unpack_errors=ignore_unpack_errors,
         )
         return str(self._call(self._stub.RestoreBackup, request, idempotency_key=idempotency_key).task)
 

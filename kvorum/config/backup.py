@@ -75,7 +75,9 @@ OPTIONS: Mapping[str, Setting] = {
     "stdexcludes": Setting("Skip a container's temporary and PID files.", bool, "1"),
     "notes-template": Setting("Notes; may use {{guestname}}, {{vmid}}, {{node}} and {{cluster}}.", check=render_notes),
     "protected": Setting("Protect the backups from pruning and deletion.", bool),
-    "prune-backups": Setting("Retention, such as keep-daily=7. Default: the storage's.", check=parse_retention),
+    "prune-backups": Setting(
+        "Retention, such as keep-daily=7. Default: the storage's, then vzdump.conf's.", check=parse_retention
+    ),
     "remove": Setting("Prune a guest's backups after a successful one.", bool, "1"),
     "script": Setting("Hook script.", check=_absolute, is_restricted=True),
     "tmpdir": Setting("Local directory for scratch files.", default="/var/tmp", check=_absolute, is_restricted=True),  # noqa: S108

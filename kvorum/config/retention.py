@@ -35,12 +35,12 @@ def select_kept(times: Iterable[datetime], rules: Mapping[str, int]) -> set[date
     remaining = sorted(times, reverse=True)
     kept = set() if rules else set(remaining)
     for rule, period in _PERIODS.items():
-        covered, count = {format(one, period) for one in kept}, rules.get(rule, 0)
+        covered, chosen = {format(one, period) for one in kept}, set[str]()
         for time in remaining:
-            if count and format(time, period) not in covered:
-                covered.add(format(time, period))
+            if len(chosen) < rules.get(rule, 0) and (name := format(time, period)) not in covered:
+                covered.add(name)
+                chosen.add(name)
                 kept.add(time)
-                count -= 1
-        if rules.get(rule):
-            remaining = [time for time in remaining if format(time, period) not in covered]
+        # Older backups in a chosen period are dropped. Those in a covered one remain eligible for later rules.
+        remaining = [time for time in remaining if format(time, period) not in chosen]
     return kept

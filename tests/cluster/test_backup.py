@@ -209,7 +209,7 @@ def test_a_job_runs_hooks_and_a_restore_test(site):
     site.wait(site.client.tasks.list(types=["vzdump"])[0].upid)
     assert (
         site.shell("xargs </srv/shared/phases")
-        == "job-init job-start backup-start pre-stop pre-restart post-restart backup-end job-end"
+        == "job-init job-start backup-start pre-stop pre-restart post-restart backup-end log-end job-end"
     )
     with pytest.raises(TaskFailed, match="not healthy"):
         site.wait(site.client.backups.test(site.archives()[0], command="false", timeout_s=2))

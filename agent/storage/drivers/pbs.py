@@ -1,8 +1,12 @@
 """The `pbs` storage driver: Proxmox Backup Server through `proxmox-backup-client`. Not verified against a server."""
 
+import base64
 import json
 import os
+import re
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path, PurePosixPath
 from typing import Any
@@ -16,6 +20,7 @@ from kvorum.backup_names import parse_backup_name
 from kvorum.errors import ConfigError, InvalidInput
 
 _PASSWORD, _KEY = "priv/storage/{id}.pw", "priv/storage/{id}.enc"
+_MASTER_KEY = "priv/storage/{id}.master.pem"
 
 
 def snapshot_name(backup_type: str, backup_id: str, time_s: float) -> str:
@@ -67,6 +72,11 @@ class PbsStorage(Annotations):
         """Restore the archive that has the same name as `target`."""
         await run_pipeline([await self._stage("restore", self.parse(name).path, target.name, target)])
 
+    async def reader(self, name: str, members: Path) -> Stage:
+        """Return a stage that outputs the images that the file `members` lists, one after another."""
+        stage = await self._stage("restore", self.parse(name).path, "{}", "-")
+        return replace(stage, argv=["xargs", f"--arg-file={members}", "-I{}", *stage.argv])
+
     def _info(self, name: str, row: Mapping[str, Any]) -> VolumeInfo:
         size, notes = row.get("size", 0), row.get("comment") or ""
         return VolumeInfo(
@@ -110,7 +120,22 @@ class PbsStorage(Annotations):
                 argv += ["--keyfile", str(self.environment.private_file(f"{storage}.enc", key))]
             elif "encryption-key" in section:
                 raise ConfigError(f"the key {_KEY.format(id=storage)} is missing", field="encryption-key")
+        if command == "backup" and "--keyfile" in argv:
+            if key := await self.environment.read_secret(_MASTER_KEY.format(id=storage)):
+                argv += ["--master-pubkey-file", str(self.environment.private_file(f"{storage}.master.pem", key))]
+            elif "master-pubkey" in section:
+                raise ConfigError(f"the key {_MASTER_KEY.format(id=storage)} is missing", field="master-pubkey")
         return Stage([*argv, *map(str, arguments)], env)
+
+
+def _public_key(value: str, field: str) -> str:
+    """Return a key in PEM format. Proxmox VE's clients send it encoded as base64."""
+    with suppress(ValueError):
+        if re.match(
+            "-----BEGIN (RSA )?PUBLIC KEY", pem := value if "-----" in value else base64.b64decode(value).decode()
+        ):
+            return pem
+    raise InvalidInput(f"{field} is not a public key in PEM format", field=field)
 
 
 TYPE = StorageType(
@@ -125,6 +150,7 @@ TYPE = StorageType(
         "fingerprint": Option(matching("[0-9A-Fa-f]{2}(:[0-9A-Fa-f]{2}){31}", "the server's SHA-256 fingerprint")),
         "password": Option(secret_file=_PASSWORD),
         "encryption-key": Option(secret_file=_KEY, is_kept=True),
+        "master-pubkey": Option(_public_key, secret_file=_MASTER_KEY),
         **RETENTION,
     },
     content=frozenset({Content.backup}),

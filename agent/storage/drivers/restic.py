@@ -4,6 +4,7 @@ import asyncio
 import json
 import os
 import re
+import socket
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
@@ -23,6 +24,8 @@ from kvorum.errors import CommandFailed, ConfigError, InvalidInput
 
 T = TypeVar("T")
 _PASSWORD, _SECRET_KEY = "priv/storage/{id}.pw", "priv/storage/{id}.s3"
+# Lines of `ID [HOST]`. Unless a storage is shared, a local path is a different repository on each node.
+_IDS = "priv/storage/{id}.repository"
 _TAG, _PROTECTED, _NOTES = "kvorum", "protected", "notes="
 _CACHE = "/var/cache/kvorum/restic"
 _QUERY_S, _LOCK_WAIT_S, _MAINTENANCE_S = 120.0, 3600.0, 7 * 86400.0
@@ -55,6 +58,10 @@ class ResticStorage(Annotations):
         """Return the space of a local repository's file system. Remote ones report none."""
         if not self._repository.startswith("/"):
             return Status(0, 0, 0)
+        if await self._known_id():
+            config = Path(self._repository, "config")
+            if (await run(["test", "-e", config], timeout_s=20, ok_codes=(0, 1))).returncode:
+                raise self._absent("is missing")
         for path in (self._repository, Path(self._repository).parent):
             done = await run(["stat", "-f", "-c", "%S %b %f %a", path], timeout_s=20, ok_codes=(0, 1))
             if not done.returncode:
@@ -87,11 +94,37 @@ class ResticStorage(Annotations):
         await self._when_unlocked(lambda: self._run("tag", "--set", tags, snapshot.id), wait_s=10)
 
     async def prepare(self) -> None:
-        """Create the repository if it does not exist, and check the password."""
-        async with self.environment.cluster_lock(f"storage-{self.options.id}"):
-            if await self._query("cat", "config") is None:
-                await self.status()
-                await self._run("init")
+        """Check that the repository is the one that earlier backups used. The first backup creates it."""
+        if not await self._known_id():
+            async with self.environment.cluster_lock(f"storage-{self.options.id}"):
+                if (found := await self._repository_id()) is None:
+                    await self.status()
+                    await self._run("init")
+                    found = await self._repository_id()
+                known = await self.environment.read_secret(path := _IDS.format(id=self.options.id)) or b""
+                line = f"{found} {self._host}".strip().encode()
+                await self.environment.write_secret(path, b"\n".join([*known.splitlines(), line, b""]))
+        elif await self._repository_id() != await self._known_id():
+            raise self._absent("is a different repository than before")
+
+    @property
+    def _host(self) -> str:
+        return socket.gethostname() if self._repository.startswith("/") and not self.options.is_shared else ""
+
+    async def _known_id(self) -> str:
+        lines = os.fsdecode(await self.environment.read_secret(_IDS.format(id=self.options.id)) or b"").splitlines()
+        ids = {host: found for found, _, host in (line.partition(" ") for line in lines)}
+        return ids.get(self._host) or ids.get("", "")
+
+    async def _repository_id(self) -> str | None:
+        config = await self._query("cat", "config")
+        return None if config is None else str(json.loads(config)["id"])
+
+    def _absent(self, problem: str) -> CommandFailed:
+        return CommandFailed(
+            f"storage {self.options.id}: the repository {self._repository} {problem}",
+            remedy=f"mount it, or start a new one with 'kvorum storage set {self.options.id} --delete repository-id'",
+        )
 
     async def store(self, name: str, source: Sequence[Stage | Path], *, notes: str, is_protected: bool) -> int:
         """Store a pipeline's output, and return the bytes of new data. A failed pipeline leaves no snapshot."""
@@ -170,9 +203,11 @@ class ResticStorage(Annotations):
         try:
             return await self._run(*arguments, "--no-lock")
         except CommandFailed as error:
-            if _NO_REPOSITORY.search(error.message):
-                return None
-            raise
+            if not _NO_REPOSITORY.search(error.message):
+                raise
+            if await self._known_id():
+                raise self._absent("is missing") from error
+            return None
 
     async def _run(self, *arguments: str, timeout_s: float = _QUERY_S) -> str:
         stage = await self._stage(*arguments)
@@ -211,6 +246,7 @@ TYPE = StorageType(
     options={
         "repository": location_option(_LOCATION),
         "password": Option(secret_file=_PASSWORD, is_kept=True),
+        "repository-id": Option(matching("[0-9a-f]{64}", "the ID that 'restic cat config' shows"), secret_file=_IDS),
         "access-key": Option(),
         "secret-key": Option(secret_file=_SECRET_KEY),
         "shared": Option(flag),

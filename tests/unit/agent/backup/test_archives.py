@@ -129,7 +129,7 @@ async def test_files_keep_their_metadata(storages, space, tmp_path, storage):
     assert copy.read_bytes() == file.read_bytes() and copy.stat().st_blocks < 100
     assert (copy.stat().st_uid, copy.stat().st_gid) == (100012, 100034)
     assert {name: os.getxattr(copy, name) for name in attributes} == attributes and not space.handle.warnings
-    data = b"".join([chunk async for chunk in archives.stream_of([*reader, space.worker("extract_tar", path="/a,b")])])
+    data = b"".join([chunk async for chunk in archives.extract(space, reader, "/a,b")])
     with tarfile.open(fileobj=io.BytesIO(data)) as archive:
         assert archive.extractfile("./a,b/data/file").read() == file.read_bytes()
 
@@ -149,6 +149,33 @@ async def test_an_archive_cannot_write_outside_its_volume(space, tmp_path):
     with pytest.raises(CommandFailed, match="tar: "):
         await run_pipeline([archive, tar_extractor(space, GuestConfig(), {ROOT: volume})])
     assert list(outside.iterdir()) == [kept] and (kept.read_text(), kept.stat().st_nlink) == ("kept", 1)
+
+
+async def test_extracted_hard_links_have_their_content(space, tmp_path):
+    for directory in ("old/a", "old/z", "new"):
+        (tmp_path / directory).mkdir(parents=True)
+    (first := tmp_path / "old/a" / ("long" * 40)).write_bytes(b"text")
+    os.truncate(first, 1 << 20)
+    for name in ("second", "third"):
+        os.link(first, tmp_path / "old/z" / name)
+    source = [Stage(["tar", "-cS", "--format=posix", "--sort=name", "-C", tmp_path / "old", "."])]
+    data = b"".join([chunk async for chunk in archives.extract(space, source, "/z")])
+    subprocess.run(["tar", "-x", "-C", tmp_path / "new"], input=data, check=True)
+    second, third = sorted((tmp_path / "new/z").iterdir())
+    assert second.read_bytes() == first.read_bytes() and second.samefile(third)
+    assert b"".join([chunk async for chunk in archives.extract(space, source, "/z/third")]) == first.read_bytes()
+
+
+async def test_disks_are_streamed_from_a_backup_server(storages, space, tmp_path):
+    disks = {f"drive-scsi{number}": {"path": tmp_path / str(number)} for number in range(2)}
+    for number, address in enumerate(disks.values()):
+        address["path"].write_bytes(random.Random(number).randbytes(70144))
+    source = [space.worker("pack_vma", files={"qemu-server.conf": b"a: 1\n"}, disks=disks, uuid="1" * 32)]
+    volid = await store(storages, space, "qemu-100", source, storage="pbs")
+    (copy := tmp_path / "copy").mkdir()
+    await run_pipeline([*await archives.reader(storages, space, volid), space.worker("split_vma", directory=copy)])
+    assert all((copy / f"{name}.img").read_bytes() == one["path"].read_bytes() for name, one in disks.items())
+    assert not [*space.private.glob("*.img")]
 
 
 async def test_a_tar_archive_cut_between_members_is_refused(storages, space, tmp_path):

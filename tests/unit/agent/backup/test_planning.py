@@ -115,7 +115,6 @@ async def test_only_jobs_with_repeat_missed_catch_up_after_a_restart(tmp_path):
             VM + line
             for line in (
                 "args: -S",
-                "scsi1: /dev/sdz",
                 "ide2: /srv/x,media=cdrom",
                 "serial0: /dev/ttyS9",
                 "hookscript: a:snippets/b",

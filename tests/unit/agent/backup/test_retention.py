@@ -1,0 +1,47 @@
+"""Which retention applies, and which backups it keeps."""
+
+from datetime import UTC, datetime
+from types import SimpleNamespace
+
+import pytest
+
+from agent.backup.defaults import Defaults
+from agent.backup.prune import mark
+from agent.storage import Storages
+from kvorum.config.backup import BackupOptions
+from kvorum.config.retention import select_kept
+
+
+@pytest.mark.parametrize(
+    ("job", "storage", "conf", "expected"),
+    [
+        ("keep-last=1", "keep-last=2", "keep-last=3", "keep-last=1"),
+        ("", "keep-last=30", "keep-last=1", "keep-last=30"),
+        ("", "keep-all=1", "keep-last=1", "keep-all=1"),
+        ("", "", "keep-last=3", "keep-last=3"),
+        ("", "", "", "keep-all=1"),
+    ],
+)
+def test_the_job_overrides_the_storage_which_overrides_vzdump_conf(job, storage, conf, expected):
+    storages = Storages.parse("dir: nas\n\tpath /x\n\tcontent backup\n" + (storage and f"\tprune-backups {storage}\n"))
+    defaults = Defaults(BackupOptions({"storage": "nas", "prune-backups": conf}))
+    assert defaults.retention({"prune-backups": job}, storages) == expected
+
+
+def test_excluded_paths_of_a_job_add_to_those_of_vzdump_conf():
+    defaults = Defaults(BackupOptions({"exclude-path": "/a\n/b"}))
+    assert defaults.under({"exclude-path": "/c"})["exclude-path"] == "/a\n/b\n/c"
+    assert defaults.under({})["exclude-path"] == "/a\n/b"
+
+
+def test_a_backup_that_one_rule_passes_over_is_eligible_for_the_next():
+    # Both days are in one week, which the daily rule already covers.
+    times = {datetime(2026, 3, 31, 21, tzinfo=UTC), datetime(2026, 4, 1, 21, tzinfo=UTC)}
+    assert select_kept(times, {"keep-daily": 1, "keep-weekly": 1, "keep-monthly": 1}) == times
+
+
+@pytest.mark.parametrize("stem", ["qemu-100-before-upgrade", "qemu-web", "qemu-0100", "qemu-100.old"])
+def test_renamed_backups_form_no_group(stem):
+    names = [f"a:backup/vzdump-{stem}-2024_01_0{day}-00_00_00.vma" for day in "12"]
+    marks = mark([SimpleNamespace(volid=name, is_protected=False) for name in names], {"keep-last": 1}, bool)
+    assert marks == dict.fromkeys(names, "renamed")
