@@ -6,6 +6,7 @@ import re
 import time
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 
 import msgspec
@@ -18,7 +19,9 @@ from kvorum.config.backup import (
     JOB_TYPE,
     JOBS_CFG,
     SELECTORS,
+    VZDUMP_CRON,
     BackupOptions,
+    check_cron,
     job_values,
     parse_job,
     parse_options,
@@ -30,6 +33,7 @@ from kvorum.config.sections import Section, SectionConfig
 from kvorum.errors import AlreadyExists, InvalidInput, KvorumError, NotFound
 
 from .restore_test import RESULTS
+from .results import GUESTS, path_of
 
 log = logging.getLogger(__name__)
 
@@ -72,9 +76,10 @@ def removed(config: SectionConfig, job: str) -> SectionConfig:
 
 
 async def forget_guest(host: OperationContext, _handle: TaskHandle, file: GuestFile) -> None:
-    """Remove a deleted guest's test result. Jobs keep its ID, so that it is covered again after a restore."""
-    if (await load(host.store, path := f"{RESULTS}/{file.vmid}.json"))[1]:
-        await host.store.delete(path, reason="delete guest")
+    """Remove a deleted guest's results. Jobs keep its ID, so that it is covered again after a restore."""
+    for directory in (RESULTS, GUESTS):
+        if (await load(host.store, path := path_of(directory, file.vmid)))[1]:
+            await host.store.delete(path, reason="delete guest")
 
 
 class _State(msgspec.Struct):
@@ -83,17 +88,37 @@ class _State(msgspec.Struct):
     jobs: dict[str, tuple[str, float]] = {}
 
 
-def is_due(schedule: str, since_s: float, now_s: float, *, repeat_missed: bool) -> bool:
-    next_s = parse_schedule(schedule).next_after(since_s if repeat_missed else max(since_s, now_s - GRACE_S))
-    return next_s is not None and next_s <= now_s
+@dataclass(frozen=True, slots=True)
+class DueRun:
+    job: str
+    # A Problem is the reason why the job cannot run.
+    options: BackupOptions | Problem
+    time_s: float
+    # The node did not see the run in time, and the job has no `repeat-missed`.
+    is_missed: bool = False
+
+
+def due_run(job: str, options: BackupOptions | Problem, since_s: float, now_s: float) -> DueRun | None:
+    """Return the run that has become due since `since_s`, if any."""
+    schedule = parse_schedule(_schedule_of(options))
+    if (first_s := schedule.next_after(since_s)) is None or first_s > now_s:
+        return None
+    if (recent_s := schedule.next_after(max(since_s, now_s - GRACE_S))) is not None and recent_s <= now_s:
+        return DueRun(job, options, recent_s)
+    if isinstance(options, Problem) or options.flag("repeat-missed"):
+        return DueRun(job, options, now_s)
+    return DueRun(job, options, first_s, is_missed=True)
+
+
+def _schedule_of(options: BackupOptions | Problem) -> str:
+    # An invalid job fails once a day, so that the lack of backups is noticed.
+    return "daily" if isinstance(options, Problem) else options["schedule"]
 
 
 class Scheduler:
-    """Calls `start` for each due job, with its options or with the reason why it cannot run."""
+    """Calls `start` for each due run, also for jobs of other nodes."""
 
-    def __init__(
-        self, host: OperationContext, path: Path, start: Callable[[str, BackupOptions | Problem], Awaitable[None]]
-    ) -> None:
+    def __init__(self, host: OperationContext, path: Path, start: Callable[[DueRun], Awaitable[None]]) -> None:
         self._host, self._path, self._start = host, path, start
         self._state = _State()
         with suppress(OSError, msgspec.DecodeError):
@@ -108,29 +133,25 @@ class Scheduler:
                 log.debug("cannot check the backup jobs: %s", error)
 
     async def tick(self, now_s: float) -> None:
-        jobs, before, active = self._state.jobs, dict(self._state.jobs), set()
-        for section in (await load_jobs(self._host))[0]:
-            job = parse_job(section)
-            if section.get("enabled") == "0" or section.get("node") not in (None, "", self._host.node()):
-                continue
-            if not isinstance(job, Problem) and not job.flag("enabled"):
-                continue
-            # An invalid job fails once a day, so that the lack of backups is noticed.
-            schedule, repeat = (
-                ("daily", True) if isinstance(job, Problem) else (job["schedule"], job.flag("repeat-missed"))
-            )
-            active.add(section.id)
-            known, since_s = jobs.get(section.id, ("", 0.0))
+        jobs, before, enabled = self._state.jobs, dict(self._state.jobs), await self._enabled_jobs()
+        for job, options in enabled.items():
+            schedule, (known, since_s) = _schedule_of(options), jobs.get(job, ("", 0.0))
             if known != schedule or since_s > now_s + GRACE_S:
-                jobs[section.id] = schedule, now_s - POLL_S
-            if is_due(schedule, jobs[section.id][1], now_s, repeat_missed=repeat):
+                jobs[job] = schedule, now_s - POLL_S
+            if due := due_run(job, options, jobs[job][1], now_s):
                 # Without quorum this raises, and the job stays due.
                 await load(self._host.store, JOBS_CFG, linearizable=True)
-                await self._start(section.id, job)
-                jobs[section.id] = schedule, now_s
-        self._state.jobs = {job: jobs[job] for job in active}
+                await self._start(due)
+                jobs[job] = schedule, now_s
+        self._state.jobs = {job: jobs[job] for job in enabled}
         if self._state.jobs != before:
             await asyncio.to_thread(self._save)
+
+    async def _enabled_jobs(self) -> dict[str, BackupOptions | Problem]:
+        jobs = {one.id: parse_job(one) for one in (await load_jobs(self._host))[0] if one.get("enabled") != "0"}
+        for problem in check_cron((await load(self._host.store, VZDUMP_CRON))[0], VZDUMP_CRON):
+            jobs.setdefault(VZDUMP_CRON, problem)
+        return {job: one for job, one in jobs.items() if isinstance(one, Problem) or one.flag("enabled")}
 
     def _save(self) -> None:
         (fresh := self._path.with_suffix(".new")).write_bytes(msgspec.json.encode(self._state))

@@ -1,7 +1,6 @@
 """The vzdump task: backs up guests one after another, then tests, prunes and notifies."""
 
 import asyncio
-import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -10,7 +9,6 @@ from functools import cached_property, partial
 from agent.guests.context import OperationContext
 from agent.guests.inventory import GuestFile
 from agent.host.commands import run
-from agent.notifications.matching import Notification
 from agent.storage import Storages
 from agent.store.edit import load
 from agent.tasks import TaskHandle
@@ -23,7 +21,9 @@ from kvorum.ids import Vmid, Volid
 from . import archives, cluster_config, prune, restore_test
 from .defaults import Defaults
 from .dump import GuestBackup, PoweredOffError
-from .scratch import workspace
+from .report import Notify, Report
+from .results import Status
+from .scratch import uninterrupted, workspace
 
 HOOK_TIMEOUT_S = 86400.0
 
@@ -32,7 +32,7 @@ HOOK_TIMEOUT_S = 86400.0
 class BackupContext:
     host: OperationContext
     cluster_name: Callable[[], str]
-    notify: Callable[[Notification], Awaitable[None]]
+    notify: Notify
     # Starts a backup on another node and returns its UPID.
     start_on: Callable[[str, Mapping[str, str]], Awaitable[str]]
     # Returns the lines that a task has logged.
@@ -59,31 +59,40 @@ class BackupRun:
     handle: TaskHandle
     requested: BackupOptions
     defaults: Defaults
-    job: str = ""
-    _written: list[Volid] = field(default_factory=list)
-    _errors: list[str] = field(default_factory=list)
+    # Its pending guests are the ones to back up.
+    report: Report
 
     @cached_property
     def options(self) -> BackupOptions:
         return self.defaults.under(self.requested)
 
-    async def run(self, vmids: Sequence[Vmid]) -> None:
+    async def run(self) -> None:
         """Back up the guests. One failure does not stop the others, but fails the task."""
+        report = self.report
+        self.handle.leave(report.recovery_step())
         for warning in (*self.defaults.warnings, *self.options.warnings().values()):
             self.handle.warn(warning)
-        await self._attempt("job", self._run_locked(vmids))
-        if self._errors or self.options["mailnotification"] == "always":
-            node = self.context.host.node()
-            await self.context.notify(notification(node, self.handle, self.job, self._errors, self._written))
-        if self._errors:
-            raise TaskFailed("; ".join(self._errors))
+        try:
+            await self._attempt("job", self._run_locked([*report.pending]))
+        except BaseException as error:
+            is_cancelled = isinstance(error, asyncio.CancelledError)
+            report.errors.append("the task was cancelled" if is_cancelled else f"unexpected error: {error}")
+            raise
+        finally:
+            await uninterrupted(lambda: report.finish(notify_success=self.options["mailnotification"] == "always"))
+        if report.errors:
+            raise TaskFailed("; ".join(report.errors))
 
-    async def _attempt(self, subject: str, work: Awaitable[None]) -> None:
+    async def _attempt(self, subject: str, work: Awaitable[None]) -> str:
+        """Run a part of the task, and return its error or an empty string."""
         try:
             await work
         except KvorumError as error:
-            self._errors.append(f"{subject}: {error.message}" + (f" ({error.remedy})" if error.remedy else ""))
-            self.handle.log(f"ERROR: {self._errors[-1]}")
+            text = error.message + (f" ({error.remedy})" if error.remedy else "")
+            self.report.errors.append(f"{subject}: {text}")
+            self.handle.log(f"ERROR: {subject}: {text}")
+            return text
+        return ""
 
     async def _abort_hook(self, hook: Awaitable[None]) -> None:
         """Run a closing phase. Its failure is only logged, so that the task's error names the original cause."""
@@ -105,7 +114,8 @@ class BackupRun:
             if self.options.flag("cluster-config"):
                 await self._attempt("cluster configuration", self._back_up_config())
             for vmid in vmids:
-                await self._attempt(f"guest {vmid}", self._back_up_or_follow(vmid))
+                if error := await self._attempt(f"guest {vmid}", self._back_up_or_follow(vmid)):
+                    await self.report.record_guest(vmid, Status.failed, error)
             await self._hook("job-end")
         except BaseException:
             await self._abort_hook(self._hook("job-abort"))
@@ -117,12 +127,14 @@ class BackupRun:
         host = self.context.host
         try:
             await self._back_up(await host.own(vmid))
+            await self.report.record_guest(vmid, Status.ok)
         except Refused:
             if (node := (await host.inventory.find_current(vmid)).node) == host.node():
                 raise
             options = {k: v for k, v in self.requested.items() if k not in (*SELECTORS, "exclude", "cluster-config")}
             upid = await self.context.start_on(node, {**options, "vmid": str(vmid)})
             self.handle.log(f"guest {vmid} has moved to {node}, which backs it up in task {upid}")
+            self.report.pending.remove(vmid)
 
     async def _back_up(self, file: GuestFile) -> None:
         host, options, kind = self.context.host, self.options, archives.TYPES[file.kind]
@@ -182,7 +194,7 @@ class BackupRun:
 
     async def _finish(self, storages: Storages, volid: Volid) -> None:
         """Record a successful backup and prune its group."""
-        self._written.append(volid)
+        self.report.written.append(volid)
         self.handle.log(f"finished {volid}")
         storage, group = self.options["storage"], archives.archive_name(volid).group
         try:
@@ -220,18 +232,6 @@ class BackupRun:
             raise TaskFailed(f"the hook script failed in {phase}: {error.message}") from error
         if output := (done.stdout + done.stderr).decode(errors="replace").strip():
             self.handle.log(output)
-
-
-def notification(
-    node: str, handle: TaskHandle, job: str, errors: Sequence[str], written: Sequence[Volid] = ()
-) -> Notification:
-    return Notification(
-        severity="error" if errors else "info",
-        title=f"Backup {'failed' if errors else 'succeeded'} on {node}",
-        message="\n".join([*errors, *written, "", f"kvorum task log {handle.upid}\n"]),
-        time_s=time.time(),
-        fields={"type": "vzdump", "hostname": node, "job-id": job},
-    )
 
 
 def _path(storages: Storages, volid: Volid) -> str:

@@ -52,6 +52,7 @@ CHECKERS: Mapping[str, Checker] = {
     "ha/*.cfg": ha.check,
     image_index.PATH: image_index.check,
     "jobs.cfg": backup.check_jobs,
+    backup.VZDUMP_CRON: backup.check_cron,
     "mapping/pci.cfg": mappings.check,
     "mapping/usb.cfg": mappings.check,
     "notifications.cfg": _notifications,
@@ -82,12 +83,17 @@ def check_file(content: bytes, path: str) -> list[Problem]:
 
 async def check_store(store: GuestStore, path: str = "") -> dict[str, list[Problem]]:
     """Check the config files at or below `path`. Raises NotFound if a given path has none."""
-    found = {}
-    for entry in await store.list("", recursive=True):
+    found, entries = {}, await store.list("", recursive=True)
+    for entry in entries:
         if (not path or f"{entry.path}/".startswith(f"{path}/")) and _checker(entry.path):
             with suppress(NotFound):
                 content = (await store.get(entry.path)).content
                 found[entry.path] = await asyncio.to_thread(check_file, content, entry.path)
+                if entry.path == backup.JOBS_CFG:
+                    nodes = {one.path.split("/")[1] for one in entries if one.path.startswith("nodes/")}
+                    found[entry.path] = sorted(
+                        {*found[entry.path], *backup.check_job_nodes(content, entry.path, nodes)}
+                    )
     if path and not found:
         raise NotFound(f"there is no config file at {path[:80]!r}{did_you_mean(path, CHECKERS)}")
     return found

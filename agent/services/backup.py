@@ -19,10 +19,12 @@ from agent.access.caller import current_caller
 from agent.backup import archives, cluster_config, dump, prune, restore, restore_test
 from agent.backup.defaults import default_tmpdir, load_defaults
 from agent.backup.guest_config import RestorePlan, is_bare_size
+from agent.backup.job_runs import JobRunner
 from agent.backup.jobs import Scheduler
 from agent.backup.permissions import needs_of_plan
+from agent.backup.report import REPORT_INTERRUPTED, Report, report_interrupted
 from agent.backup.scratch import REMOVE_SCRATCH, Pipeline, Workspace, remove_scratch, workspace
-from agent.backup.vzdump import BackupContext, BackupRun, notification, selected_guests
+from agent.backup.vzdump import BackupContext, BackupRun, selected_guests
 from agent.guests.inventory import GuestFile, GuestKind
 from agent.guests.schema import check_config
 from agent.notifications.dispatcher import Dispatcher
@@ -33,9 +35,8 @@ from agent.tasks.files import MAX_LOG_LINES
 from agent.tasks.inline import InlineHandle
 from kvorum.config import GuestConfig
 from kvorum.config.backup import OPTIONS, BackupOptions, parse_options
-from kvorum.config.problems import Problem
 from kvorum.config.vzdump_conf import DEFAULTABLE
-from kvorum.errors import InvalidInput, KvorumError, NotFound, PermissionDenied, Refused, Unsupported
+from kvorum.errors import InvalidInput, NotFound, PermissionDenied, Refused, Unsupported
 from kvorum.ids import Vmid, Volid, parse_vmid
 from kvorum.upid import worker_type
 from kvorum.v1 import backup_pb2 as pb
@@ -59,8 +60,15 @@ def register(registry: Registry) -> None:
     registry.add_undo(dump.RELEASE_GUEST, partial(dump.release_after_crash, host))
     registry.add_undo(restore.REVERT_FIREWALL, partial(restore.revert_firewall, host))
     registry.add_undo(restore_test.REMOVE_COPY, partial(restore_test.remove_copy, host))
+    registry.add_undo(REPORT_INTERRUPTED, partial(report_interrupted, host, service.backups.notify))
     state = registry.context.paths.tasks.parent / "backup-jobs.json"
-    registry.add_loop("backup jobs", Scheduler(host, state, service.start_job).run)
+
+    async def online() -> dict[str, bool]:
+        members = (await registry.context.store.status()).members
+        return {one.name: one.connected or one.name == host.node() for one in members if not one.witness}
+
+    runner = JobRunner(service.backups, registry.context.tasks, online)
+    registry.add_loop("backup jobs", Scheduler(host, state, runner.start).run)
 
 
 def _on_node(method: Callable[[Any, Any, Any], Awaitable[Any]]) -> Rpc:
@@ -79,10 +87,9 @@ class BackupService(backup_pb2_grpc.BackupServiceServicer):
         self._registry, self._host, self._tasks = registry, registry.guests.host, context.tasks
         self.forwarding, self.once = Forwarding(context), IdempotencyGuard(context)
         notify = Dispatcher(NotificationWatcher(registry.core, registry.events).load).notify
-        self._context = BackupContext(
+        self.backups = BackupContext(
             self._host, lambda: context.require_identity().cluster_name, notify, self._start_on, self._log_of
         )
-        self._job_tasks: dict[str, str] = {}
 
     @idempotent
     @_on_node
@@ -98,9 +105,12 @@ class BackupService(backup_pb2_grpc.BackupServiceServicer):
         if not vmids and not options.flag("cluster-config"):
             return pb.CreateBackupResponse()
         (await self._host.storages()).require_content(options["storage"], "backup")
-        subject = str(vmids[0]) if len(vmids) == 1 else ""
-        upid = self._start("vzdump", subject, lambda task: BackupRun(self._context, task, options, defaults).run(vmids))
-        return pb.CreateBackupResponse(task=upid)
+
+        async def work(handle: TaskHandle) -> None:
+            report = Report(self._host, self.backups.notify, handle.upid, [*vmids])
+            await BackupRun(self.backups, handle, options, defaults, report).run()
+
+        return pb.CreateBackupResponse(task=self._start("vzdump", str(vmids[0]) if len(vmids) == 1 else "", work))
 
     @_on_node
     async def GetBackupDefaults(
@@ -116,30 +126,6 @@ class BackupService(backup_pb2_grpc.BackupServiceServicer):
         if not asker.may("/", "Sys.Audit"):
             found = {name: value for name, value in found.items() if name not in ("script", "tmpdir", "mailto")}
         return pb.GetBackupDefaultsResponse(options=found, warnings=defaults.warnings)
-
-    async def start_job(self, job: str, options: BackupOptions | Problem) -> None:
-        """Start a scheduled run, unless the previous one is still active. An invalid job becomes a failed task."""
-        with suppress(KeyError, NotFound):
-            if self._tasks.get(self._job_tasks[job]).is_running:
-                return
-        with suppress(NotFound):  # the task reports an unknown pool
-            if not (
-                isinstance(options, Problem) or options.flag("cluster-config") or await self._local_guests(options)
-            ):
-                return
-
-        async def work(handle: TaskHandle) -> None:
-            handle.log(f"backup job {job}")
-            try:
-                if isinstance(options, Problem):
-                    raise options.error()
-                defaults, vmids = await load_defaults(self._host), await self._local_guests(options)
-            except KvorumError as error:
-                await self._context.notify(notification(self._host.node(), handle, job, [error.message]))
-                raise
-            await BackupRun(self._context, handle, options, defaults, job).run(vmids)
-
-        self._job_tasks[job] = self._tasks.start("vzdump", "", "root@pam", work)
 
     @idempotent
     @_on_node

@@ -8,11 +8,12 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
-from agent.backup import jobs
+from agent.backup import jobs, results
 from agent.backup.archives import TYPES
 from agent.backup.defaults import load_defaults
 from agent.backup.guest_config import why_excluded
 from agent.backup.restore_test import Result, is_copy, load_results
+from agent.backup.results import GUESTS, JOBS, History, path_of
 from agent.backup.vzdump import selected_guests
 from agent.guests.disk_config import used_disks
 from agent.store.edit import change
@@ -33,6 +34,13 @@ def register(registry: Registry) -> None:
     registry.on_guest_delete(jobs.forget_guest)
 
 
+def _add_results(message: pb.BackupJob | pb.BackupCoverage, history: History | None) -> None:
+    if history and history.runs:
+        last, message.success_time = history.runs[0], history.success_time_s
+        result = pb.BackupResult(time=int(last.time_s), status=last.status, message=last.message, task=last.task)
+        message.last_result.CopyFrom(result)
+
+
 class BackupJobService(backup_job_pb2_grpc.BackupJobServiceServicer):
     def __init__(self, registry: Registry) -> None:
         self._host = registry.guests.host
@@ -43,6 +51,9 @@ class BackupJobService(backup_job_pb2_grpc.BackupJobServiceServicer):
         found = [await self._message(section) for section in sections if request.id in ("", section.id)]
         if request.id and not found:
             raise jobs.no_such_job(request.id)
+        histories = await results.load_all(self._host, JOBS)
+        for job in found:
+            _add_results(job, histories.get(path_of(JOBS, job.id)))
         return pb.ListBackupJobsResponse(jobs=found, version=version)
 
     async def CreateBackupJob(self, request: pb.CreateBackupJobRequest, context: Any) -> pb.CreateBackupJobResponse:
@@ -63,6 +74,8 @@ class BackupJobService(backup_job_pb2_grpc.BackupJobServiceServicer):
 
     async def DeleteBackupJob(self, request: pb.DeleteBackupJobRequest, context: Any) -> pb.DeleteBackupJobResponse:
         await self._edit(lambda config: jobs.removed(config, request.id), f"delete backup job {request.id}")
+        with suppress(NotFound):
+            await self._host.store.delete(path_of(JOBS, request.id), reason=f"delete backup job {request.id}")
         return pb.DeleteBackupJobResponse()
 
     async def ListBackupCoverage(
@@ -70,12 +83,14 @@ class BackupJobService(backup_job_pb2_grpc.BackupJobServiceServicer):
     ) -> pb.ListBackupCoverageResponse:
         messages = [await self._message(section) for section in (await jobs.load_jobs(self._host))[0]]
         selections = {job.id: set(job.vmids) for job in messages if job.next_run_time}
-        results, response = await load_results(self._host), pb.ListBackupCoverageResponse()
+        histories = await results.load_all(self._host, GUESTS)
+        tests, response = await load_results(self._host), pb.ListBackupCoverageResponse()
         for file in (file for file in await self._host.inventory.all() if not is_copy(file)):
-            result = results.get(file.vmid, Result())
+            result = tests.get(file.vmid, Result())
             row = response.guests.add(vmid=file.vmid, name=file.display_name, type=TYPES[file.kind])
             row.jobs.extend(job for job, vmids in selections.items() if file.vmid in vmids)
             row.test_time, row.test_error, row.restored_time = result.time_s, result.error, result.success_time_s
+            _add_results(row, histories.get(path_of(GUESTS, file.vmid)))
             with suppress(InvalidInput):
                 row.disks.update({one.key: why_excluded(one, file.kind) for one in used_disks(file.config, file.kind)})
         return response
@@ -86,6 +101,8 @@ class BackupJobService(backup_job_pb2_grpc.BackupJobServiceServicer):
         job = pb.BackupJob(id=section.id, options=options)
         if options.flag("enabled"):
             job.next_run_time = parse_schedule(options["schedule"]).next_after(time.time()) or 0
+        if (node := options["node"]) and node not in await self._nodes():
+            job.problem = f"node '{node}' does not exist"
         try:
             files = await selected_guests(self._host, options)
             job.vmids.extend(file.vmid for file in files if options["node"] in ("", file.node))

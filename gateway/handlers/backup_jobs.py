@@ -15,6 +15,18 @@ from kvorum.v1 import backup_job_pb2 as pb
 from kvorum.v1.backup_job_pb2_grpc import BackupJobServiceStub as Stub
 
 
+def _results(one: pb.BackupJob | pb.BackupCoverage) -> dict[str, Value]:
+    last = one.last_result
+    fields: dict[str, Value] = {
+        "last-run": last.time,
+        "last-status": last.status,
+        "last-message": last.message,
+        "last-task": last.task,
+        "last-success": one.success_time,
+    }
+    return {name: value for name, value in fields.items() if value}
+
+
 def _rows(response: pb.ListBackupJobsResponse) -> list[Value]:
     rows: list[Value] = []
     for job in response.jobs:
@@ -27,6 +39,7 @@ def _rows(response: pb.ListBackupJobsResponse) -> list[Value]:
             elif key in JOB_OPTIONS and JOB_OPTIONS[key].type is not str:
                 row[key] = int(value)
         row |= {key: value for key, value in (("next-run", job.next_run_time), ("problem", job.problem)) if value}
+        row |= _results(job)
         rows.append(
             row | {"id": job.id, "type": JOB_TYPE, "guests": list(job.vmids), "digest": digest_of(response.version)}
         )
@@ -87,6 +100,7 @@ def _guest_rows(response: pb.ListBackupCoverageResponse) -> Value:
             "tested": one.test_time,
             "error": one.test_error,
             "restored": one.restored_time,
+            **_results(one),
         }
         for one in response.guests
     ]
@@ -99,8 +113,21 @@ _PARAMETERS = {
     "starttime": text("HH:MM; older form of schedule", optional=True),
     "dow": words("Weekdays for starttime", optional=True),
 }
+_RESULTS = {
+    "last-run": integer("Time of the last result", optional=True),
+    "last-status": text(optional=True, choices=("ok", "warning", "skipped", "failed")),
+    "last-message": text(optional=True),
+    "last-task": text(optional=True),
+    "last-success": integer("Time of the last success", optional=True),
+}
 _JOB = record(
-    {"id": text(), "guests": many(integer()), "next-run": integer(optional=True), "problem": text(optional=True)},
+    {
+        "id": text(),
+        "guests": many(integer()),
+        "next-run": integer(optional=True),
+        "problem": text(optional=True),
+        **_RESULTS,
+    },
     is_open=True,
 )
 _GUEST = {"vmid": integer(), "name": text(optional=True), "type": text(choices=("qemu", "lxc"))}
@@ -157,9 +184,18 @@ OPERATIONS = (
         "GET",
         f"{_INFO}/guests",
         f"{_RPC}/ListBackupCoverage",
-        "List each guest's jobs and restore test result",
+        "List each guest's jobs, backup results and restore test result",
         result=many(
-            record({**_GUEST, "jobs": many(text()), "tested": integer(), "error": text(), "restored": integer()})
+            record(
+                {
+                    **_GUEST,
+                    "jobs": many(text()),
+                    "tested": integer(),
+                    "error": text(),
+                    "restored": integer(),
+                    **_RESULTS,
+                }
+            )
         ),
         respond=_guest_rows,
     ),

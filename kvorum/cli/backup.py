@@ -15,10 +15,10 @@ from kvorum.cli.progress import finish
 from kvorum.cli.session import Session
 from kvorum.cli.volume import node_option
 from kvorum.config.backup import JOB_OPTIONS, NOT_APPLIED, OPTIONS, BackupOptions, Setting, parse_options
-from kvorum.errors import InvalidInput, KvorumError, NotFound, Refused, TaskFailed, Timeout
+from kvorum.errors import InvalidInput, KvorumError, NotFound, PermissionDenied, Refused, TaskFailed, Timeout
 
 if TYPE_CHECKING:
-    from kvorum.v1.backup_job_pb2 import BackupJob
+    from kvorum.v1.backup_job_pb2 import BackupCoverage, BackupJob
 
 _archive = click.argument("archive")
 _storage = click.option("--storage", default="", help="Storage for the disks. Default: their original storages.")
@@ -64,6 +64,30 @@ def _show(found: object, output: str, columns: str, rows: Sequence[Sequence[obje
         print_json(found)
     else:
         print_table([dict(zip(columns.split(), row, strict=True)) for row in rows], columns=columns.split())
+
+
+def _results(one: "BackupJob | BackupCoverage") -> tuple[str, str]:
+    """Return the last result and the last success."""
+    last = one.last_result
+    return f"{last.status} {_time(last.time)}" if last.status else "-", _time(
+        one.success_time
+    ) if one.success_time else "-"
+
+
+def _show_jobs(jobs: Sequence["BackupJob"], output: str) -> None:
+    rows = [
+        (
+            one.id,
+            one.options.get("schedule", ""),
+            one.options.get("storage", "(default)"),
+            len(one.vmids),
+            one.problem or _time(one.next_run_time),
+            *_results(one),
+            one.last_result.message,
+        )
+        for one in jobs
+    ]
+    _show(jobs, output, "job schedule storage guests next last success error", rows)
 
 
 def _check_selection(session: Session, name: str) -> "BackupJob":
@@ -335,7 +359,7 @@ def prune(
 @output_option
 @click.pass_obj
 def status(session: Session, output: str) -> None:
-    """Show each guest's backup jobs and last successful restore test.
+    """Show the last result and last success of each guest and job, and each guest's last good restore test.
 
     \b
     Example:
@@ -343,9 +367,21 @@ def status(session: Session, output: str) -> None:
     """
     found = session.client.backups.coverage()
     rows = [
-        (one.vmid, one.name, ",".join(one.jobs) or "NONE", _time(one.restored_time), one.test_error) for one in found
+        (
+            one.vmid,
+            one.name,
+            ",".join(one.jobs) or "NONE",
+            *_results(one),
+            _time(one.restored_time),
+            one.last_result.message or one.test_error,
+        )
+        for one in found
     ]
-    _show(found, output, "guest name jobs restored error", rows)
+    _show(found, output, "guest name jobs last success restored error", rows)
+    with suppress(PermissionDenied):
+        if output != "json" and (jobs := session.client.backups.jobs()):
+            click.echo()
+            _show_jobs(jobs, output)
 
 
 @backup.command("restore-config")
@@ -386,18 +422,7 @@ def list_jobs(session: Session, output: str) -> None:
     Example:
       kvorum backup job list
     """
-    found = session.client.backups.jobs()
-    rows = [
-        (
-            one.id,
-            one.options.get("schedule", ""),
-            one.options.get("storage", "(default)"),
-            len(one.vmids),
-            one.problem or _time(one.next_run_time),
-        )
-        for one in found
-    ]
-    _show(found, output, "job schedule storage guests next", rows)
+    _show_jobs(session.client.backups.jobs(), output)
 
 
 @job.command("create")

@@ -1,7 +1,7 @@
 """The options of vzdump and of backup jobs, and their form in jobs.cfg. REST parameters and CLI flags derive from them."""
 
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from urllib.parse import quote, unquote
 
@@ -14,6 +14,7 @@ from kvorum.errors import InvalidInput
 from kvorum.ids import parse_node_name, parse_storage_id, parse_vmid
 
 JOBS_CFG = "jobs.cfg"
+VZDUMP_CRON = "vzdump.cron"
 JOB_TYPE = "vzdump"
 VALUE_MAX = 32768
 SELECTORS = ("vmid", "pool", "all")
@@ -191,6 +192,19 @@ def with_options(section: Section, options: BackupOptions) -> Section:
         else:
             section = section.set(key, quote(value, safe=" /,()'") if key == "comment" else value.replace("\n", r"\n"))
     return section
+
+
+def check_cron(content: bytes, path: str) -> Iterator[Problem]:
+    """Report the jobs in Proxmox VE's former job file. Comments and variables are no jobs."""
+    for number, line in enumerate(content.splitlines(), 1):
+        if not re.match(rb"\s*(#|\Z|\w+\s*=)", line):
+            yield Problem(path, number, "jobs in this file are not run; move it with 'kvorum backup job create'")
+
+
+def check_job_nodes(content: bytes, path: str, nodes: Collection[str]) -> Iterator[Problem]:
+    for section in SectionConfig.load(content, path).of_type(JOB_TYPE):
+        if (node := section.get("node")) and node not in nodes:
+            yield section.problem(f"node '{node}' does not exist, so the job cannot run", "node")
 
 
 def check_jobs(content: bytes, path: str) -> Iterator[Problem]:

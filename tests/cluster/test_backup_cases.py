@@ -2,12 +2,15 @@
 
 import io
 import tarfile
+from contextlib import suppress
 
 import pytest
 
 from kvorum.errors import KvorumError, TaskFailed
+from kvorum.v1.guest_pb2 import GUEST_KIND_VM
 
 from cluster.backup_site import backup_lab, empty_site
+from cluster.guest_lab import micro, until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.soak, pytest.mark.timeout(600)]
 
@@ -99,3 +102,30 @@ def test_container_restores(site):
     alias(site, f"pct restore 101 {archive} --rootfs 1 --unprivileged 1 --ignore-unpack-errors 1 --start 1")
     assert "size=1G" in site.client.guests.get(101).config["rootfs"]
     assert site.shell("cat /data/z/second; touch /cache/x; grep -c ' /cache ' /proc/mounts", 101) == "text\n1"
+
+
+def test_a_job_reports_missing_guests_and_an_interrupted_run(site):
+    site.vm(start=False)
+    site.wait(site.client.guests.create(101, GUEST_KIND_VM, micro("local")))
+    site.client.backups.create_job("gone", {"schedule": "minutely", "vmid": "999", "storage": "nas"})
+    site.client.backups.create_job(
+        "slow", {"schedule": "minutely", "vmid": "100,101", "storage": "nas", "bwlimit": "1"}
+    )
+    until(lambda: "/dump/" in site.leftovers(), "the job starts", patience_s=120)
+    site.client.backups.update_job("slow", {"enabled": "0"})
+    until(lambda: any("no guests" in one.error for one in site.client.tasks.list(types=["vzdump"])), "a failed task")
+    site.node.kill_unit("agent")
+
+    def results():
+        with suppress(KvorumError):
+            return [one.last_result.status for one in site.client.backups.coverage()]
+
+    until(lambda: results() == ["failed", "failed"], "the interrupted run is reported", patience_s=120)
+    gone, slow = site.client.backups.jobs()
+    assert gone.last_result.status == "failed" and "not backed up: 100, 101" in slow.last_result.message
+    for job in ("gone", "slow"):
+        site.client.backups.delete_job(job)
+    site.back_up()
+    first, second = site.client.backups.coverage()
+    assert first.success_time and not second.success_time and results() == ["ok", "failed"]
+    assert "the agent stopped" in site.shell("COLUMNS=200 kvorum backup status")

@@ -97,15 +97,15 @@ async def test_only_jobs_with_repeat_missed_catch_up_after_a_restart(tmp_path):
     started = []
 
     async def get(path, **options):
-        return SimpleNamespace(content=content.encode(), version=1)
+        return SimpleNamespace(content=content.encode() if path == "jobs.cfg" else b"", version=1)
 
-    async def start(job, options):
-        started.append((job, now))
+    async def start(due):
+        started.append((due.job, due.time_s, due.is_missed))
 
     host = SimpleNamespace(store=SimpleNamespace(get=get), node=lambda: "n1")
     for now in (1000, 3605, 3615, 500_000, 500_010):
         await jobs.Scheduler(host, tmp_path / "state", start).tick(now)
-    assert started == [("j0", 3605), ("j1", 3605), ("j1", 500_000)]
+    assert started == [("j0", 3600, False), ("j1", 3600, False), ("j0", 90_000, True), ("j1", 500_000, False)]
 
 
 @pytest.mark.parametrize(

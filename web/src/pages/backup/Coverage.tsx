@@ -1,8 +1,9 @@
 import { type Row, useApi } from "@/api";
 import { dateTime } from "@/lib/format";
 import { Badge, Table } from "@/ui";
+import { LastResult, lastSuccess } from "./results";
 
-/** The jobs and restore test results of all guests, or of one. */
+/** The jobs, backup results and restore test results of all guests, or of one. */
 export function Coverage({ vmid }: { vmid?: number }) {
   const { data, error } = useApi<Row<"/cluster/backup-info/guests">[]>("/cluster/backup-info/guests");
   const rows = data?.filter((row) => !vmid || row.vmid === vmid).sort((a, b) => a.jobs.length - b.jobs.length);
@@ -19,6 +20,8 @@ export function Coverage({ vmid }: { vmid?: number }) {
           value: ({ jobs }) => jobs.join(),
           render: ({ jobs }) => jobs.join(", ") || <Badge tone="warning">No job</Badge>,
         },
+        { title: "Last result", value: "last-status", wrap: true, render: (row) => <LastResult row={row} /> },
+        { title: "Last success", value: "last-success", render: lastSuccess },
         {
           title: "Last successful restore test",
           value: "restored",

@@ -15,10 +15,11 @@ import {
 } from "@/ui";
 import { Coverage } from "./Coverage";
 import { backupFields, RETENTION } from "./fields";
+import { LastResult, lastSuccess } from "./results";
 
 type Job = Row<"/cluster/backup"> & Params;
 const JOB_ONLY =
-  /^(id|type|digest|guests|next-run|problem|schedule|enabled|repeat-missed|comment|node|vmid|pool|all|exclude)$/;
+  /^(id|type|digest|guests|next-run|last-.*|problem|schedule|enabled|repeat-missed|comment|node|vmid|pool|all|exclude)$/;
 
 const targets = () => [
   ...new Set(
@@ -110,6 +111,8 @@ export default function Jobs() {
           { title: "Schedule", value: "schedule", secondary: true },
           { title: "Storage", value: (job) => job.storage ?? "local", secondary: true },
           { title: "Guests", value: (job) => job.guests.length, secondary: true },
+          { title: "Last result", value: "last-status", wrap: true, render: (row) => <LastResult row={row} /> },
+          { title: "Last success", value: "last-success", render: lastSuccess },
           {
             title: "Next run",
             wrap: true,

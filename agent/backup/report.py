@@ -1,0 +1,83 @@
+"""The outcome of a backup task: its stored results and its notification."""
+
+import time
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, field
+
+from agent.guests.context import OperationContext
+from agent.notifications.matching import Notification
+from agent.store.edit import load
+from agent.tasks import UndoStep
+from kvorum.ids import Vmid, Volid
+
+from . import results
+from .results import GUESTS, JOBS, Run, Status, path_of
+
+REPORT_INTERRUPTED = "backup-report-interrupted"
+Notify = Callable[[Notification], Awaitable[None]]
+
+
+@dataclass
+class Report:
+    host: OperationContext
+    notify: Notify
+    upid: str
+    # The guests that have no result yet.
+    pending: list[Vmid]
+    # Empty for a backup on request.
+    job: str = ""
+    time_s: float = field(default_factory=time.time)
+    errors: list[str] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+    written: list[Volid] = field(default_factory=list)
+
+    def recovery_step(self) -> UndoStep:
+        """Return the step that reports the task if the agent stops before it has finished."""
+        vmids = ",".join(map(str, self.pending))
+        arguments = {"task": self.upid, "job": self.job, "time": str(self.time_s), "vmids": vmids}
+        return UndoStep(kind=REPORT_INTERRUPTED, arguments=arguments)
+
+    async def record_guest(self, vmid: Vmid, status: Status, message: str = "") -> None:
+        await results.record(self.host, path_of(GUESTS, vmid), Run(time.time(), status, message, self.upid))
+        if vmid in self.pending:
+            self.pending.remove(vmid)
+
+    async def finish(self, *, notify_success: bool = False, failure: Status = Status.failed) -> None:
+        """Notify and record the results. The last error is the reason for all guests that are still pending."""
+        cause = self.errors[-1] if self.errors else ""
+        if self.pending:
+            self.errors.append(f"not backed up: {', '.join(map(str, self.pending))}")
+        status = failure if self.errors else Status.warning if self.warnings else Status.ok
+        # Notifications also work without quorum, so they come first.
+        if notify_success or status is not Status.ok:
+            await self.notify(self._notification(status))
+        if self.job:
+            run = Run(self.time_s, status, "; ".join([*self.errors, *self.warnings]), self.upid)
+            await results.record(self.host, path_of(JOBS, self.job), run)
+        for vmid in [*self.pending]:
+            await self.record_guest(vmid, failure, cause)
+
+    def _notification(self, status: Status) -> Notification:
+        node = self.host.node()
+        severity, outcome = {
+            Status.ok: ("info", "succeeded"),
+            Status.warning: ("warning", "has warnings"),
+            Status.skipped: ("error", "was skipped"),
+            Status.failed: ("error", "failed"),
+        }[status]
+        return Notification(
+            severity=severity,
+            title=f"Backup {outcome} on {node}",
+            message="\n".join([*self.errors, *self.warnings, *self.written, "", f"kvorum task log {self.upid}\n"]),
+            time_s=time.time(),
+            fields={"type": "vzdump", "hostname": node, "job-id": self.job},
+        )
+
+
+async def report_interrupted(host: OperationContext, notify: Notify, arguments: Mapping[str, str]) -> None:
+    report = Report(host, notify, arguments["task"], [], arguments["job"], float(arguments["time"]))
+    report.errors.append("the agent stopped during the backup")
+    for vmid in map(int, filter(None, arguments["vmids"].split(","))):
+        if results.decode((await load(host.store, path_of(GUESTS, vmid)))[0]).success_time_s < int(report.time_s):
+            report.pending.append(Vmid(vmid))
+    await report.finish()

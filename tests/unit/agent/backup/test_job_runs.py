@@ -1,0 +1,172 @@
+"""A backup that does not happen leaves a failed task, a notification and a stored result."""
+
+import asyncio
+import random
+from types import SimpleNamespace
+
+import pytest
+
+from agent.backup import results
+from agent.backup.job_runs import JobRunner, RunPlan, plan_run
+from agent.backup.jobs import DueRun, Scheduler
+from agent.backup.report import Report, report_interrupted
+from agent.backup.results import History, Run, Status
+from agent.backup.vzdump import BackupContext
+from agent.doctor.config_files import check_store
+from agent.tasks import TaskRunner
+from kvorum.config.backup import BackupOptions
+from kvorum.errors import NotFound
+
+ONLINE = {"n1": True, "n2": True, "n3": False}
+
+
+class Store:
+    def __init__(self, files=()):
+        self.files = dict(files)
+
+    async def get(self, path, **options):
+        if path not in self.files:
+            raise NotFound(path)
+        return SimpleNamespace(content=self.files[path], version=1)
+
+    async def write(self, path, content, **options):
+        self.files[path] = content
+        return await self.get(path)
+
+    async def list(self, path, **options):
+        return [SimpleNamespace(path=name) for name in self.files]
+
+
+class Node:
+    """The node n1, which owns guest 100. Guest 300 is on the offline node n3."""
+
+    def __init__(self, path):
+        async def guests():
+            return [SimpleNamespace(vmid=vmid, node=f"n{vmid // 100}") for vmid in (100, 300)]
+
+        async def notify(notification):
+            self.sent.append(notification)
+
+        async def online():
+            return ONLINE
+
+        self.sent, self.tasks = [], TaskRunner("n1", path)
+        self.host = SimpleNamespace(store=Store(), node=lambda: "n1", inventory=SimpleNamespace(all=guests))
+        self.context = BackupContext(self.host, str, notify, None, None)
+        self.runner = JobRunner(self.context, self.tasks, online)
+
+    async def start(self, time_s=1000, is_missed=False, **options):
+        await self.runner.start(DueRun("j", BackupOptions(options), time_s, is_missed))
+        return self.tasks.newest_first()[0].upid
+
+    async def error(self, upid):
+        return (await self.tasks.wait(upid, timeout_s=30)).error
+
+    def last(self, name):
+        content = self.host.store.files.get(results.path_of(results.JOBS if name == "j" else results.GUESTS, name), b"")
+        return next((run.status for run in results.decode(content).runs), None)
+
+
+@pytest.fixture
+def node(tmp_path):
+    return Node(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("options", "error"),
+    [
+        ({"vmid": "999"}, "selects no guests"),
+        ({"pool": "gone"}, "pool 'gone' does not exist"),
+        ({"vmid": "100", "node": "pve1"}, "node 'pve1' does not exist"),
+        ({"vmid": "300"}, "guest 300: node n3 is offline"),
+    ],
+)
+async def test_a_job_that_can_back_up_nothing_fails(node, options, error):
+    assert error in await node.error(await node.start(**options))
+    (sent,) = node.sent
+    assert error in sent.message and sent.fields == {"type": "vzdump", "hostname": "n1", "job-id": "j"}
+    assert node.last("j") is Status.failed
+
+
+async def test_a_missed_run_names_its_guests(node):
+    assert "missed" in await node.error(await node.start(vmid="100", is_missed=True))
+    assert "not backed up: 100" in node.sent[0].message and node.last("j") is node.last(100) is Status.skipped
+
+
+async def test_a_run_behind_an_active_one_is_skipped_and_a_cancelled_one_fails(node):
+    await node.context.lock.acquire()
+    first = await node.start(vmid="100", mailnotification="failure")
+    assert "skipped for 100" in await node.error(await node.start(1060, vmid="100"))
+    assert (node.last("j"), node.last(100)) == (Status.skipped, None)
+    while node.tasks.get(first).phase == "":  # noqa: ASYNC110 - until it waits for the lock
+        await asyncio.sleep(0.01)
+    node.tasks.cancel(first)
+    await node.error(first)
+    assert node.last(100) is Status.failed and "not backed up: 100" in node.sent[-1].message
+
+
+async def test_an_interrupted_task_names_the_remaining_guests(node):
+    report = Report(node.host, node.context.notify, "upid", [100, 101, 102], "j")
+    step = report.recovery_step()
+    await report.record_guest(100, Status.ok)
+    await report_interrupted(node.host, node.context.notify, step.arguments)
+    assert "not backed up: 101, 102" in node.sent[0].message and node.sent[0].fields["job-id"] == "j"
+    assert [node.last(name) for name in ("j", 100, 101)] == [Status.failed, Status.ok, Status.failed]
+
+
+def test_one_node_warns_about_listed_guests_that_are_not_backed_up():
+    options, owners = BackupOptions(vmid="100,200,999", node="n2"), {100: "n1", 200: "n2"}
+    assert plan_run(options, owners, ONLINE, "n1") == RunPlan()
+    plan = plan_run(options, owners, ONLINE, "n2")
+    assert plan.vmids == [200] and not plan.errors
+    assert plan.warnings == ["guest 100 is on n1, but the job runs only on n2", "guest 999 does not exist"]
+
+
+def test_each_listed_guest_is_backed_up_or_reported_once():
+    rng = random.Random(1)
+    for _ in range(300):
+        owners = {vmid: rng.choice([*ONLINE, "removed"]) for vmid in range(100, 104) if rng.random() < 0.7}
+        options = BackupOptions(vmid="100,101,102,103", node=rng.choice(["", *ONLINE, "unknown"]))
+        plans = [plan_run(options, owners, ONLINE, here) for here in ("n1", "n2")]
+        for vmid in range(100, 104):
+            assert (
+                sum((vmid in one.vmids) + (vmid in one.stranded) + (str(vmid) in str(one.warnings)) for one in plans)
+                == 1
+            )
+
+
+def test_the_worst_result_of_a_run_counts_in_any_order():
+    runs = [
+        Run(10, Status.ok),
+        Run(20, Status.ok),
+        Run(20, Status.failed),
+        Run(20, Status.warning),
+        Run(30, Status.skipped),
+    ]
+    for seed in range(50):
+        history = History()
+        for run in random.Random(seed).sample(runs, len(runs)):
+            history = history.with_run(run, now_s=100)
+        assert (history.runs[0].status, history.success_time_s) == (Status.skipped, 10)
+    for time_s in range(40, 99):
+        history = history.with_run(Run(time_s, Status.failed), now_s=100)
+    assert history.success_time_s == 10 and len(history.runs) == 4
+
+
+async def test_jobs_that_cannot_run_are_found_by_the_check_and_fail_daily(tmp_path):
+    cron = b'# old\nPATH="/bin"\n\n0 2 * * 6 root vzdump 120 --quiet 1\n'
+    jobs = b"vzdump: j\n\tschedule yearly\n\tnode pve1\n\tall 1\n"
+    store, due = Store({"nodes/n1": b"", "vzdump.cron": cron, "jobs.cfg": jobs}), []
+    found = await check_store(store)
+    assert [(one.path, one.line) for problems in found.values() for one in problems] == [
+        ("vzdump.cron", 4),
+        ("jobs.cfg", 3),
+    ]
+
+    async def start(run):
+        due.append(run)
+
+    scheduler = Scheduler(SimpleNamespace(store=store), tmp_path / "state", start)
+    for now_s in (1e6, 1e6 + 86400):
+        await scheduler.tick(now_s)
+    assert [(one.job, one.options.line) for one in due] == [("vzdump.cron", 4)]
