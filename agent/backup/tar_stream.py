@@ -117,7 +117,7 @@ def extract_links(stream: IO[bytes], name: str, links: Mapping[str, list[str]], 
 
 def _write_member(archive: tarfile.TarFile, member: tarfile.TarInfo, output: IO[bytes]) -> None:
     content = _content(archive, member) if member.isreg() else None
-    if member.issparse():
+    if content and member.issparse():
         member.type = tarfile.REGTYPE
     # These would override the member's name and size.
     stale = ("path", "linkpath", "size", "GNU.sparse.")

@@ -39,7 +39,7 @@ def volume_path(host, vm, key):
 def test_a_running_vm_writes_during_its_backup_and_is_restored(host, block_storage):
     host.run("head -c 4M /dev/urandom >/srv/data.raw")
     data = "0,import-from=/srv/data.raw"
-    disks = {"virtio1": f"local:{data},format=qcow2", "virtio2": f"{block_storage}:{data}"}
+    disks = {"virtio1": f"local:{data},format=qcow2,iothread=1", "virtio2": f"{block_storage}:{data}"}
     with guests.vm(host, 500, tpmstate0="local:1,version=v2.0", **disks) as vm:
         boot = guests.boot_id(host, 500)
         upid = host.node.vzdump.post(vmid=500, storage="local", compress="zstd", bwlimit=1500)
@@ -57,6 +57,19 @@ def test_a_running_vm_writes_during_its_backup_and_is_restored(host, block_stora
     assert "tpmstate0" in copy.config.get()
     for key in disks:
         host.run(f"qemu-img compare -U /srv/data.raw {volume_path(host, copy, key)}")
+
+
+def test_a_paused_vm_survives_a_resize_after_its_memory_was_saved(host):
+    settings = {"memory": 16, "virtio0": "local:0.01,format=qcow2,iothread=1"}
+    host.finish(host.node.qemu.post(vmid=501, start=1, **settings))
+    vm = host.node.qemu(501)
+    pid = vm.status.current.get()["pid"]
+    host.finish(vm.status.suspend.post())
+    host.finish(vm.snapshot.post(snapname="ram", vmstate=1))
+    host.finish(vm.resize.put(disk="virtio0", size="+4M"))
+    host.finish(host.node.vzdump.post(vmid=501, storage="local"))
+    host.finish(vm.status.resume.post())
+    assert vm.status.current.get()["pid"] == pid
 
 
 def test_a_running_container_is_restored_with_owners_and_attributes(host, block_storage):

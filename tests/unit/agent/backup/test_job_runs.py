@@ -98,7 +98,7 @@ async def test_a_run_behind_an_active_one_is_skipped_and_a_cancelled_one_fails(n
     first = await node.start(vmid="100", mailnotification="failure")
     assert "skipped for 100" in await node.error(await node.start(1060, vmid="100"))
     assert (node.last("j"), node.last(100)) == (Status.skipped, None)
-    while node.tasks.get(first).phase == "":  # noqa: ASYNC110 - until it waits for the lock
+    while node.tasks.get(first).phase == "":
         await asyncio.sleep(0.01)
     node.tasks.cancel(first)
     await node.error(first)
