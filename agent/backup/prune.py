@@ -46,7 +46,6 @@ async def remove(storages: Storages, handle: TaskHandle, storage: str, marks: Ma
         try:
             if not (await storages.describe(volid)).is_protected:
                 await storages.free(volid)
-                handle.log(f"pruned {volid}")
         except NotFound:
             handle.log(f"{volid} was already removed")
     if isinstance(driver, ResticStorage):

@@ -18,7 +18,7 @@ from agent.guests.rate_limits import copy_limit
 from agent.guests.reservation import Reservation
 from agent.guests.templates import convert_disks
 from agent.guests.unused import own_disks
-from agent.guests.volume_access import free_if_unreferenced
+from agent.guests.volume_access import free_if_unreferenced, free_or_warn
 from agent.guests.volume_allocation import allocate, content_of, make_volumes, plan_volumes
 from agent.host.pipeline import run_pipeline
 from agent.hypervisors.driver import RunState
@@ -81,6 +81,8 @@ async def restore_guest(
         async with workspace(handle, await default_tmpdir(host)) as space:
             contents = await archives.inspect(storages, space, spec.archive)
             plan = await review(plan_restore(contents, spec.storage, spec.overrides, old), old)
+            for volid in sorted(replaced_volumes(plan, old)) if old else ():
+                await storages.require_unused(volid, "replaced", by=spec.vmid)
             config = await _with_identity(host, plan, spec)
             for warning in (*plan.warnings, *config_problems(kind, config, archives.FILES[kind][0])):
                 handle.warn(str(warning))
@@ -225,22 +227,24 @@ async def _replace(
     """Switch to the restored config and free the replaced disks. Disks that the backup lacks are kept."""
     blocks = (old.config, *old.config.sections)
     attached = set(own_disks(old, config).values())
-    obsolete = replaced_volumes(plan, old) - attached
-    kept = {volid for block in blocks for volid in own_disks(old, block).values()} - obsolete
+    replaced = replaced_volumes(plan, old) - attached
+    kept = {volid for block in blocks for volid in own_disks(old, block).values()} - replaced
     for index, volid in enumerate(sorted(kept - attached)):
         handle.log(f"keeping {volid} as unused{index}")
         config = config.set(f"unused{index}", volid)
     await host.rewrite(old, config, reason="restore guest")
     handle.commit()
-    obsolete |= {Volid(block["vmstate"]) for block in blocks if is_owned(Volid(block.get("vmstate", "")), old.vmid)}
+    obsolete = {Volid(block["vmstate"]) for block in blocks if is_owned(Volid(block.get("vmstate", "")), old.vmid)}
     obsolete |= {volid for volid in own_disks(old, old.config, cdroms=True).values() if "cloudinit" in volid}
     storages = await host.storages()
-    for volid in sorted(obsolete | kept):
+    for volid in sorted(replaced | obsolete | kept):
         try:
-            if volid in obsolete:
+            if volid in replaced:
+                await free_or_warn(host, handle, volid, to_trash=True)
+            elif volid in obsolete:
                 await free_if_unreferenced(host, volid)
-                continue
-            for name in set(await storages.list_snapshots(volid)) & set(old.config.snapshots):
-                await storages.delete_snapshot(volid, name)
+            else:
+                for name in set(await storages.list_snapshots(volid)) & set(old.config.snapshots):
+                    await storages.delete_snapshot(volid, name)
         except KvorumError as error:
             handle.warn(f"cannot clean up {volid}: {error.message}")

@@ -62,7 +62,7 @@ def test_the_command_lines_of_proxmox_ve_work(site):
 def test_hooks_run_in_the_order_of_proxmox_ve(site):
     site.vm(start=False)
     site.back_up()
-    hook = "#!/bin/sh\necho $1 $(ls $DUMPDIR | wc -l) ${LOGFILE:+$(grep -c pruned $LOGFILE)} >>/srv/shared/order\n"
+    hook = "#!/bin/sh\necho $1 $(ls $DUMPDIR | wc -l) ${LOGFILE:+$(grep -c freed $LOGFILE)} >>/srv/shared/order\n"
     (path := site.node.path("/srv/shared/hook")).write_text(hook)
     path.chmod(0o755)
     site.back_up(script="/srv/shared/hook", prune_backups="keep-last=1")
@@ -88,7 +88,7 @@ def test_a_missing_restic_repository_is_not_created_again(site):
 def test_container_restores(site):
     site.container(unprivileged="0", rootfs="local:0.05", mp1="local:0.02,mp=/cache")
     files = "mkdir -p /data/a /data/z; cd /data; echo text >a/first; ln a/first z/second; ln a/first z/third"
-    site.shell(f"{files}; head -c 12M /dev/urandom >big", 100)
+    site.shell(f"{files}; dd if=/dev/urandom of=big bs=1048576 count=12", 100)
     site.shell("mknod /proc/$(lxc-info -n 100 -pH)/root/data/a/null c 1 3")
     archive = site.back_up()
     data = b"".join(one.data for one in site.client.backups.download(archive, "/data/z"))

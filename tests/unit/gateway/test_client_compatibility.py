@@ -5,7 +5,7 @@ import pytest
 from gateway.envelope import ResponseFormat, success
 from gateway.errors import from_error
 from kvorum.errors import InvalidInput
-from kvorum.v1 import cluster_pb2, metrics_pb2, task_pb2, volume_pb2
+from kvorum.v1 import backup_pb2, cluster_pb2, metrics_pb2, task_pb2, volume_pb2
 
 from support.gateway_agent import BY_TOKEN, UPID, FakeAgent, front
 from support.gateway_rights import asker, gate, prepare
@@ -69,6 +69,14 @@ async def test_realm_sync_and_volume_deletion_can_wait(client, agent):
         ("DELETE", "/nodes/n1/storage/local/content/iso/a.iso"),
     ):
         assert (await client.ask(method, f"{path}?wait=5", headers=BY_TOKEN))[2]["task"]["exitstatus"] == "OK"
+
+
+async def test_a_backup_can_wait_unless_it_starts_no_task(client, agent):
+    agent.replies["WaitTask"] = task_pb2.WaitTaskResponse(task=agent.replies["GetTask"].task)
+    for upid, data, has_task in ((UPID, UPID, True), ("", "OK", False)):
+        agent.replies["CreateBackup"] = backup_pb2.CreateBackupResponse(task=upid)
+        body = (await client.ask("POST", "/nodes/n1/vzdump?vmid=100&wait=5", headers=BY_TOKEN))[2]
+        assert (body["data"], "task" in body) == (data, has_task)
 
 
 async def test_mapped_parameters_reach_their_request_fields(client, agent):
