@@ -12,6 +12,7 @@ from agent.hypervisors.lxc.identity import IdMap, host_ids, is_unprivileged
 from agent.storage import nbd_server
 from agent.storage.filesystem import TAR_OPTIONS
 from agent.storage.sources import FileSource, Source
+from agent.storage.trees import boundary_options
 from kvorum.config import GuestConfig
 
 from .scratch import Workspace
@@ -51,7 +52,8 @@ def tar_creator(
     options += [f"--exclude=*/{one.rstrip('/')}" for one in excludes if one and not one.startswith("/")]
     # Sorting, and omitting access times, keeps the stream of unchanged files identical for deduplication.
     stable = ["--sort=name", "--format=posix", "--pax-option=delete=atime,delete=ctime"]
-    quiet = ["--warning=no-file-ignored", "--one-file-system"]
+    # The bind mounts hide all mounts inside a volume, so the fewest limits suit all volumes.
+    quiet = ["--warning=no-file-ignored", *min(map(boundary_options, trees.values()), key=len)]
     return _tar(space, config, ["--create", *stable, *quiet, "--anchored", *options, *mounts], mounts=mounts)
 
 
@@ -73,7 +75,7 @@ class UnpackErrors:
         def on_line(line: str) -> bool:
             # After a short write, tar reports only the byte counts.
             self.is_full |= any(text in line for text in ("No space left", "quota exceeded", "Wrote only"))
-            self.is_denied |= any(text in line for text in ("Operation not permitted", "Cannot change ownership"))
+            self.is_denied |= any(text in line for text in ("Cannot mknod", "Cannot change ownership"))
             return stage.on_line(line)
 
         return replace(stage, on_line=on_line)

@@ -135,6 +135,20 @@ async def test_files_keep_their_metadata(storages, space, tmp_path, storage):
 
 
 @pytest.mark.cluster
+async def test_nested_subvolumes_are_archived(space, tmp_path):
+    script = "truncate -s 256M disk; mkfs.btrfs -q disk; mount --mkdir -o loop disk tree"
+    subprocess.run(["sh", "-ec", script], cwd=tmp_path, check=True)
+    try:
+        subprocess.run(["btrfs", "subvolume", "create", tmp_path / "tree/layer"], check=True)
+        (tmp_path / "tree/layer/file").touch()
+        data = await archives.output_of([tar_creator(space, GuestConfig(), {ROOT: tmp_path / "tree"}, [])])
+    finally:
+        subprocess.run(["umount", tmp_path / "tree"], check=True)
+    with tarfile.open(fileobj=io.BytesIO(data)) as archive:
+        assert "./layer/file" in archive.getnames()
+
+
+@pytest.mark.cluster
 async def test_an_archive_cannot_write_outside_its_volume(space, tmp_path):
     (volume := tmp_path / "volume").mkdir()
     (outside := tmp_path / "outside").mkdir()
