@@ -27,7 +27,7 @@ from .live import POLL_S, LiveDomains, find_disk, source_of, text_of
 
 UNPLUG_S = 30.0
 MEDIUM_ATTEMPTS = 10
-_TRAY_ERROR = re.compile(r"Tray of device .* is not open|waiting to open tray")
+_TRAY_ERROR = re.compile(r"Tray of .* is not open|waiting to open tray")
 _LIVE = libvirt.VIR_DOMAIN_AFFECT_LIVE
 _LIVE_DISK_OPTIONS = {"size", "backup", "replicate", "shared", "format", *(option for option, _, _ in LIMITS)}
 _USB_CONTROLLER = "devices/controller[@type='usb'][@index='1']"
