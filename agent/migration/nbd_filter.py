@@ -1,10 +1,12 @@
-"""Removes needless zeros from the NBD requests of a disk mirror whose target is known to be empty. Pure.
+"""Filters for the NBD requests of a disk mirror. Pure.
 
-QEMU writes every zero of a disk, which fills thin block devices. A request that only writes zeros to a range that is
-still empty becomes a trim of no bytes. The server answers that as usual, so replies need no changes.
+`ZeroFilter` is for a target that is known to be empty. QEMU writes every zero of a disk, which fills thin block devices.
+A request that only writes zeros to a range that is still empty becomes a trim of no bytes. The server answers that as
+usual, so replies need no changes.
 """
 
 import struct
+from abc import ABC, abstractmethod
 from bisect import bisect_left, bisect_right
 
 _CLIENT_FLAGS_BYTES = 4
@@ -16,7 +18,7 @@ _REQUESTS = {
     bytes.fromhex("25609513"): struct.Struct(">4sHHQQI"),
     bytes.fromhex("21e41c71"): struct.Struct(">4sHHQQQ"),
 }
-_WRITE, _TRIM, _WRITE_ZEROES = 1, 4, 6
+_WRITE, _DISCONNECT, _TRIM, _WRITE_ZEROES = 1, 2, 4, 6
 _FLAG_PAYLOAD = 1 << 5
 # QEMU's limit for a payload, and the largest header.
 MESSAGE_MAX = 32 * 1024**2 + 32
@@ -39,16 +41,10 @@ class Ranges:
         return first % 2 == 1 or first < bisect_left(self._bounds, end)
 
 
-class ZeroFilter:
-    """Filters what the client sends on one connection.
+class RequestFilter(ABC):
+    """Filters what the client sends on one connection."""
 
-    `written` has the changed ranges by export name. Connections share it, because QEMU may reconnect.
-    """
-
-    def __init__(self, written: dict[bytes, Ranges]) -> None:
-        self._by_export = written
-        self._written: Ranges | None = None
-        self._has_begun = False
+    _has_begun = False
 
     def message_size(self, start: memoryview) -> int:
         """Return the size of the next message, or a lower bound if `start` is too short. Raises ConnectionError."""
@@ -70,10 +66,32 @@ class ZeroFilter:
         return int(size)
 
     def rewrite(self, message: memoryview) -> memoryview:
-        """Return what to send in place of a complete message."""
+        """Return what to send in place of a complete message. Nothing means that the client has finished."""
         if not self._has_begun:
             self._has_begun = True
             return message
+        return self._rewrite(message)
+
+    @abstractmethod
+    def _rewrite(self, message: memoryview) -> memoryview: ...
+
+
+class DisconnectFilter(RequestFilter):
+    """Withholds the request to disconnect. QEMU before 9.0 aborts if a client leaves a disk that is in an I/O thread."""
+
+    def _rewrite(self, message: memoryview) -> memoryview:
+        header = _REQUESTS.get(bytes(message[:4]))
+        return message[:0] if header and header.unpack_from(message)[2] == _DISCONNECT else message
+
+
+class ZeroFilter(RequestFilter):
+    """`written` has the changed ranges by export name. Connections share it, because QEMU may reconnect."""
+
+    def __init__(self, written: dict[bytes, Ranges]) -> None:
+        self._by_export = written
+        self._written: Ranges | None = None
+
+    def _rewrite(self, message: memoryview) -> memoryview:
         if (header := _REQUESTS.get(bytes(message[:4]))) is None:
             self._select_export(_OPTION.unpack_from(message)[0], bytes(message[_OPTION.size :]))
             return message

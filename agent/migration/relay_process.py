@@ -16,7 +16,7 @@ import sys
 import threading
 from typing import Any
 
-from agent.migration.nbd_filter import MESSAGE_MAX, Ranges, ZeroFilter
+from agent.migration.nbd_filter import MESSAGE_MAX, DisconnectFilter, RequestFilter, ZeroFilter
 
 CONNECT_S = 10.0
 BUFFER_BYTES = 512 * 1024
@@ -89,7 +89,7 @@ class _Direction:
 class _FilteredDirection(_Direction):
     """A copy of whole NBD messages through a filter."""
 
-    def __init__(self, source: socket.socket, sink: socket.socket, requests: ZeroFilter) -> None:
+    def __init__(self, source: socket.socket, sink: socket.socket, requests: RequestFilter) -> None:
         super().__init__(source, sink)
         # Unlike a bytearray, this uses only the memory that is written.
         self._buffer = memoryview(mmap.mmap(-1, MESSAGE_MAX))
@@ -101,19 +101,24 @@ class _FilteredDirection(_Direction):
             while not self.is_at_end:
                 if self._size == (wanted := self._requests.message_size(self._buffer[: self._size])):
                     self._size = 0
-                    return self._requests.rewrite(self._buffer[:wanted])
+                    message = self._requests.rewrite(self._buffer[:wanted])
+                    self.is_at_end = not message
+                    return message
                 received = self.source.recv_into(self._buffer[self._size : wanted])
                 self._size, self.is_at_end = self._size + received, not received
         return self._buffer[:0]
 
 
-def _relay(unix: socket.socket, tls: ssl.SSLSocket, written: dict[bytes, Ranges] | None) -> None:
+def _relay(unix: socket.socket, tls: ssl.SSLSocket, options: argparse.Namespace) -> None:
     """Copy both ways until either side closes. One thread does both, because a TLS socket is not thread-safe."""
     unix.setblocking(False)
     tls.setblocking(False)
     unix.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, BUFFER_BYTES)
-    outgoing = _Direction(unix, tls) if written is None else _FilteredDirection(unix, tls, ZeroFilter(written))
-    directions = (outgoing, _Direction(tls, unix))
+    written = options.written
+    directions = (
+        _Direction(unix, tls) if written is None else _FilteredDirection(unix, tls, ZeroFilter(written)),
+        _FilteredDirection(tls, unix, DisconnectFilter()) if options.stays_connected else _Direction(tls, unix),
+    )
     while True:
         moved = [direction.advance() for direction in directions]
         if any(direction.is_at_end and not direction.pending for direction in directions):
@@ -124,6 +129,13 @@ def _relay(unix: socket.socket, tls: ssl.SSLSocket, written: dict[bytes, Ranges]
         writers = [direction.sink for direction in directions if direction.pending]
         if not any(select.select(readers, writers, [], 1.0)) and _is_dead(tls):
             raise TimeoutError("the peer stopped responding")
+
+
+def _wait_for_close(unix: socket.socket) -> None:
+    unix.setblocking(True)
+    with contextlib.suppress(OSError):
+        while unix.recv(BUFFER_BYTES):
+            pass
 
 
 def _serve(
@@ -153,7 +165,10 @@ def _serve(
             unix = stack.enter_context(socket.socket(socket.AF_UNIX))
             unix.connect(options.socket)
             connected.set()
-        _relay(unix, tls, options.written)
+        if options.stays_connected:
+            stack.callback(_wait_for_close, unix)
+            stack.callback(tls.close)
+        _relay(unix, tls, options)
 
 
 def main() -> None:
@@ -164,6 +179,9 @@ def main() -> None:
     parser.add_argument("--address", help="on the source: the target's address")
     parser.add_argument("--port", type=int)
     parser.add_argument("--skip-zeros", dest="written", action="store_const", const={}, help="see nbd_filter")
+    parser.add_argument(
+        "--stay-connected", dest="stays_connected", action="store_true", help="let QEMU close NBD first"
+    )
     options = parser.parse_args()
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if options.socket else ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3

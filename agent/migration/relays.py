@@ -55,11 +55,12 @@ def uri(path: Path) -> str:
 @contextlib.asynccontextmanager
 async def serve(path: Path, *, address: str, port: int, source: NodeUid, pki: Pki) -> AsyncIterator[None]:
     """Relay TLS connections from node `source` to the target QEMU's socket at `path` while the context is open."""
+    arguments = [f"--socket={path}", *(["--stay-connected"] if path.suffix == f".{RelayKind.disks}" else [])]
     await asyncio.to_thread(_prepare, path)
     with socket.create_server(
         (address, port), family=socket.AF_INET6 if ":" in address else socket.AF_INET
     ) as listener:
-        async with _running(listener, path, [f"--socket={path}"], source, pki):
+        async with _running(listener, path, arguments, source, pki):
             yield
 
 

@@ -53,6 +53,24 @@ async def test_only_needless_zeros_are_dropped(tmp_path, seed):
     assert image.stat().st_blocks * 512 < 3 * MIB
 
 
+async def test_the_targets_server_does_not_see_its_client_leave(tmp_path):
+    (source, target), port = nodes(tmp_path, SOURCE, TARGET), free_port()
+    image, near, far, ready = (tmp_path / name for name in ("image", "near", "far.disks", "pid"))
+    image.write_bytes(bytes(MIB))
+    async with (
+        relays.serve(far, address="127.0.0.1", port=port, source=SOURCE, pki=target),
+        relays.forward(near, address="127.0.0.1", port=port, target=TARGET, pki=source),
+    ):
+        # Without --persistent, it exits when its client has left.
+        server = asyncio.create_task(run(["qemu-nbd", "-fraw", "-k", far, "--pid-file", ready, image], timeout_s=60))
+        while not ready.exists():
+            assert not (await asyncio.wait([server], timeout=0.02))[0]
+        await run(["qemu-io", "-f", "raw", "-c", "write -P 7 0 1M", f"nbd+unix:///?socket={near}"], timeout_s=60)
+        assert not (await asyncio.wait([server], timeout=0.3))[0]
+    await server
+    assert image.read_bytes() == b"\7" * MIB
+
+
 def test_extended_headers_are_rewritten_and_unknown_messages_are_refused():
     requests, header = ZeroFilter({}), struct.Struct(">IHHQQQ")
     for message in (bytes(4), b"IHAVEOPT" + struct.pack(">III", 7, 7, 1) + b"a" + bytes(2)):
