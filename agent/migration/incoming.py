@@ -76,7 +76,7 @@ async def _placement(storages: Storages, file: GuestFile, offer: MigrationDiskSp
     storages.check_allocation(storage, offer.size_bytes, image_format, content_of(file.kind))
     if offer.has_snapshots:
         example = Volid(f"{storage}:{storages.volume_name(storage, file.vmid, 'disk-0', image_format)}")
-        if storages.snapshot_method(example) is SnapshotMethod.none:
+        if storages.snapshot_method(example) in (SnapshotMethod.none, SnapshotMethod.chain):
             raise Refused(f"storage '{storage}' does not support snapshots, so they would be lost")
         if offer.snapshot_sizes and image_format != "subvol" and not isinstance(storages.locate(example), FileSource):
             if any(old > new for old, new in itertools.pairwise((*offer.snapshot_sizes, offer.size_bytes))):
@@ -188,4 +188,4 @@ async def _set_size(storages: Storages, volid: Volid, size_bytes: int) -> None:
         await storages.resize(volid, max(size_bytes, before))
     # A raw file takes the length of its stream.
     elif image_format is not ImageFormat.raw:
-        await images.resize(source.path, size_bytes, image_format, may_shrink=True)
+        await images.resize(source.path, -(-size_bytes // 512) * 512, image_format, may_shrink=True)

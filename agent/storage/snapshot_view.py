@@ -71,6 +71,9 @@ async def size_at(storages: Storages, volid: Volid, snapshot: str) -> int:
     async with storages.opened(volid, snapshot) as source:
         if isinstance(source, FileSource) and source.snapshot:
             return (await _internal(source)).size_bytes
+        if isinstance(source, FileSource) and storages.format(volid) == ImageFormat.raw:
+            # QEMU would round the length up to whole sectors.
+            return (await asyncio.to_thread(source.path.stat)).st_size
         return (await images.inspect(source, storages.format(volid))).virtual_size
 
 
