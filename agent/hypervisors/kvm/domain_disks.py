@@ -15,7 +15,7 @@ from kvorum.config.properties import parse_bool, parse_properties
 from kvorum.errors import ConfigError, Unsupported
 
 from . import pci_layout, settings
-from .disk_source import disk_type, source_element
+from .disk_source import backing_elements, disk_type, source_element
 from .elements import Element, element
 
 # Saved memory includes domain XML that libvirt trusts, so no guest may write to such a volume.
@@ -193,7 +193,7 @@ def _disk(slot: DiskSlot, value: str, volume: Volume | None, *, has_io_uring: bo
     )
     disk.append(element("driver", _driver(slot, options, volume, has_io_uring=has_io_uring)))
     if volume is not None and not is_empty:
-        disk.append(source_element(volume))
+        disk.extend([source_element(volume), *backing_elements(volume.source)])
     disk.append(_target(slot, options, is_cdrom=is_cdrom))
     disk.extend(_limits(slot, options))
     if is_cdrom or (volume is not None and volume.read_only) or parse_bool(options.get("ro", "0"), field=slot.key):
