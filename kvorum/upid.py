@@ -37,6 +37,7 @@ WORKER_TYPES = frozenset(
         "auth-realm-sync",
         "aplupdate",
         "replicate",
+        *("trashrecover", "trashpurge"),
         *("selftest", "selftestreset"),
         *("srvreload", "reloadnetworkall"),
         *(f"acme{verb}" for verb in ("register", "update", "deactivate", "newcert", "renew", "revoke")),

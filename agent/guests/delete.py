@@ -13,6 +13,7 @@ from .context import OperationContext
 from .disk_config import is_owned, owned_volumes
 from .inventory import GuestFile
 from .templates import require_no_clones
+from .trash import deleted_guest
 from .unused import own_disks
 from .volume_access import free_or_warn
 from .volume_allocation import content_of
@@ -28,12 +29,14 @@ async def delete_guest(
     *,
     purge: bool = False,
     unreferenced: bool = False,
+    to_trash: bool = True,
     hooks: Sequence[DeletionHook] = (),
     queue_s: float = TASK_QUEUE_TIMEOUT_S,
 ) -> None:
     """Delete a guest. Raises Refused if it is running, protected, or HA-managed and `purge` is not set.
 
-    With `unreferenced`, volumes named after the guest are freed even if its config does not list them.
+    With `unreferenced`, volumes named after the guest are freed even if its config does not list them. Without
+    `to_trash`, they bypass the storages' trash.
     """
     async with host.queue.turn(vmid, "delete", timeout_s=queue_s):
         file = await host.own_unlocked(vmid, handle)
@@ -42,7 +45,7 @@ async def delete_guest(
         handle.commit()
         if purge:
             await change(host.store, removed(file.sid, missing_ok=True), reason=f"delete guest {vmid}")
-        await _free_volumes(host, handle, file, unreferenced=unreferenced)
+        await _free_volumes(host, handle, file, unreferenced=unreferenced, to_trash=to_trash)
         for hook in hooks:
             await hook(host, handle, file)
         # Delete the config last, so that after a crash the guest is still listed and deletion can be retried.
@@ -68,7 +71,9 @@ async def check_deletable(host: OperationContext, file: GuestFile, *, purge: boo
         )
 
 
-async def _free_volumes(host: OperationContext, handle: TaskHandle, file: GuestFile, *, unreferenced: bool) -> None:
+async def _free_volumes(
+    host: OperationContext, handle: TaskHandle, file: GuestFile, *, unreferenced: bool, to_trash: bool
+) -> None:
     storages, volumes = await host.storages(), list(owned_volumes(file.config, file.kind, file.vmid))
     for block in (file.config, *file.config.sections):
         volumes += [*own_disks(file, block, cdroms=True).values(), Volid(block.get("vmstate", ""))]
@@ -78,8 +83,9 @@ async def _free_volumes(host: OperationContext, handle: TaskHandle, file: GuestF
                 volumes += [one.volid for one in await storages.list(storage, content_of(file.kind))]
         except KvorumError as error:
             handle.log(f"cannot search storage {storage} for unreferenced disks: {error.message}")
+    guest = to_trash and await deleted_guest(host, file)
     for volid in dict.fromkeys(one for one in volumes if is_owned(one, file.vmid)):
         try:
-            await free_or_warn(host, handle, volid, by=file.vmid)
+            await free_or_warn(host, handle, volid, by=file.vmid, to_trash=guest)
         except NotFound:
             handle.log(f"{volid} was already removed")

@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator, Sequence
 from agent.hypervisors.driver import RunState
 from agent.storage.driver import VolumeInfo
 from agent.storage.naming import GUEST_CONTENT, without_base
+from agent.storage.trash_records import DeletedGuest
 from agent.tasks import TaskHandle
 from agent.tasks.queue import TASK_QUEUE_TIMEOUT_S
 from kvorum.errors import Refused
@@ -59,7 +60,12 @@ async def free_if_unreferenced(host: OperationContext, volid: Volid) -> None:
 
 
 async def free_or_warn(
-    host: OperationContext, handle: TaskHandle, volid: Volid, *, by: Vmid | None = None, to_trash: bool = False
+    host: OperationContext,
+    handle: TaskHandle,
+    volid: Volid,
+    *,
+    by: Vmid | None = None,
+    to_trash: bool | DeletedGuest = False,
 ) -> bool:
     """Free a volume, or warn and return False if anything but guest `by` uses it."""
     storages = await host.storages()
@@ -94,7 +100,7 @@ async def read_volume(host: OperationContext, volid: Volid) -> AsyncIterator[byt
 async def orphaned_volumes(host: OperationContext, storage: str) -> list[VolumeInfo]:
     """Return the guest volumes that nothing uses, skipping locked and migrating guests."""
     storages = await host.storages()
-    volumes = [volume for volume in await storages.list(storage) if volume.content in GUEST_CONTENT]
+    volumes = [volume for volume in await storages.list(storage, with_trash=True) if volume.content in GUEST_CONTENT]
     files = await host.inventory.all(linearizable=True)
     busy = {file.vmid for file in files if "lock" in file.config or host.is_migrating(file.vmid)}
     visible = [file for file in files if storages.options(storage).is_shared or file.node == host.node()]

@@ -5,16 +5,18 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 
 from kvorum.config.problems import Problem, did_you_mean
+from kvorum.config.properties import parse_int
 from kvorum.config.sections import Section, SectionConfig
 from kvorum.errors import InvalidInput
 
-from .driver import StorageDriver, StorageOptions
+from .driver import Renames, StorageDriver, StorageOptions
 from .drivers import TYPES
 from .environment import Environment
 from .naming import GUEST_CONTENT, Content
 from .options import COMMON, NO_CONTENT, Option, parse_rate_limits
 
 PATH = "storage.cfg"
+TRASH_DAYS = "trash-days"
 LOCAL = Section.of("dir", "local", {"path": "/var/lib/vz", "content": ",".join(Content)})
 
 
@@ -65,7 +67,13 @@ def check(content: bytes, path: str = PATH) -> list[Problem]:
 
 
 def known_options(type_: str) -> Mapping[str, Option]:
-    return {**TYPES[type_].options, **COMMON}
+    factory = TYPES[type_].factory
+    has_trash = isinstance(factory, type) and issubclass(factory, Renames)
+    return {**TYPES[type_].options, **COMMON, **({TRASH_DAYS: Option(_check_trash_days)} if has_trash else {})}
+
+
+def _check_trash_days(text: str, field: str) -> str:
+    return str(parse_int(text, field=field, minimum=0, maximum=3650))
 
 
 def load_entry(section: Section, environment: Environment) -> Entry:
@@ -101,6 +109,7 @@ def parse_options(section: Section) -> StorageOptions:
         format=section.get("format", ""),
         has_mmp=section.get_bool("mmp"),
         rate_limits=parse_rate_limits(section.get("bwlimit", ""), "bwlimit"),
+        trash_days=int(_check_trash_days(section.get(TRASH_DAYS, "0"), TRASH_DAYS)),
     )
 
 

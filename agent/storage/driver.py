@@ -38,6 +38,8 @@ class StorageOptions:
     has_mmp: bool = False
     # Bytes per second for copying guest volumes, by operation or `default`.
     rate_limits: Mapping[str, int] = field(default_factory=dict)
+    # How long deleted guest volumes are kept; 0 disables the trash.
+    trash_days: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +66,8 @@ class Status:
     # Space available for new volumes, excluding the file system's reserved blocks.
     free_bytes: int
     warning: str = ""
+    # A thin pool is running out of metadata space, which the figures above do not show.
+    is_metadata_short: bool = False
 
 
 class SnapshotMethod(StrEnum):

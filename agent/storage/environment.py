@@ -10,6 +10,7 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from .trash_records import TrashRecords
 from .users import Guests, NoGuests
 
 _locks: weakref.WeakValueDictionary[Hashable, asyncio.Lock] = weakref.WeakValueDictionary()
@@ -37,6 +38,7 @@ class Environment:
     cluster_lock: Callable[[str], AbstractAsyncContextManager[object]] = local_lock
     write_secret: Callable[[str, bytes], Awaitable[None]] = _discard_secret
     guests: Guests = field(default_factory=NoGuests)
+    trash: TrashRecords | None = None
     run_directory: Path = Path("/run/kvorum-storage")
     # Volumes activated for a guest.
     held: set[str] = field(default_factory=set)

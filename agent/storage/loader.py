@@ -11,6 +11,7 @@ from kvorum.ids import NodeName
 
 from .environment import Environment
 from .manager import PATH, Storages
+from .trash_records import TrashRecords
 from .users import Guests
 
 
@@ -18,7 +19,11 @@ class StorageLoader:
     def __init__(self, store: StoreClient, socket: Path, node: Callable[[], NodeName], guests: Guests) -> None:
         self._store, self._node = store, node
         self.environment = Environment(
-            read_secret=self._read, write_secret=self._write, cluster_lock=partial(cluster_lock, socket), guests=guests
+            read_secret=self._read,
+            write_secret=self._write,
+            cluster_lock=partial(cluster_lock, socket),
+            guests=guests,
+            trash=TrashRecords(store),
         )
         self._cached: tuple[tuple[bytes, NodeName], Storages] | None = None
 

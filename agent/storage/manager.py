@@ -6,19 +6,17 @@ An instance reflects one version of storage.cfg.
 import asyncio
 import contextlib
 import logging
-import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import TypeVar
 
-from agent.tasks import current_task
 from kvorum.errors import (
     AlreadyExists,
     CommandFailed,
     InvalidInput,
     KvorumError,
     NotFound,
-    QuotaExceeded,
     Refused,
     Timeout,
     Unsupported,
@@ -28,6 +26,7 @@ from kvorum.ids import Vmid, Volid, parse_volid
 from . import images
 from .catalog import Catalog, unsupported
 from .config import PATH, parse_options
+from .connection import connected, report
 from .driver import (
     Annotations,
     Clones,
@@ -54,6 +53,8 @@ from .naming import (
     without_base,
 )
 from .sources import Source, local_path
+from .trash import Trash
+from .trash_records import DeletedGuest, entry_id_of
 from .users import Users, VolumeInUse
 
 __all__ = ["PATH", "Storages", "parse_options"]
@@ -63,17 +64,19 @@ T = TypeVar("T")
 
 # Receives a new volume's ID just before it is created, so that a task can record how to undo that.
 Announce = Callable[[Volid], None]
-_FULL = re.compile(
-    r"no space left|insufficient free space|out of (data )?space|quota exceeded|thin pool \S+ reached threshold",
-    re.IGNORECASE,
-)
 
 
 class Storages(Catalog):
+    @property
+    def trash(self) -> Trash | None:
+        """None in a process without a cluster store."""
+        records = self.environment.trash
+        return Trash(self, records, self._node or "") if records else None
+
     async def activate(self, volid: Volid, *, local: bool = False) -> Source:
         """Make a volume accessible until `deactivate`. `local` requires a source with a path."""
-        driver, volume = self._volume(volid)
-        async with _connected(driver), local_lock("activation", without_base(volid)):
+        driver, volume = self._volume(_outside_trash(volid))
+        async with connected(driver), local_lock("activation", without_base(volid)):
             source = await driver.activate(volume.name, local=local)
             self.environment.held.add(without_base(volid))
             return source
@@ -85,13 +88,13 @@ class Storages(Catalog):
     @contextlib.asynccontextmanager
     async def opened(self, volid: Volid, snapshot: str = "", local: bool = False) -> AsyncIterator[Source]:
         """Activate a volume or snapshot for the duration of the block."""
-        driver, volume = self._volume(volid)
+        driver, volume = self._volume(_outside_trash(volid))
         if snapshot:
             await self._require_snapshot(volid, snapshot)
         readers, key = self.environment.readers, (without_base(volid), snapshot)
         readers[key] += 1
         try:
-            async with _connected(driver), local_lock("activation", without_base(volid)):
+            async with connected(driver), local_lock("activation", without_base(volid)):
                 source = await driver.activate(volume.name, snapshot=snapshot, local=local)
             yield source
         finally:
@@ -115,7 +118,7 @@ class Storages(Catalog):
         """Revoke a dead node's access. `confirm` raises unless this node still owns the volume's stopped guest."""
         driver, volume = self._volume(volid)
         if not self.environment.readers[without_base(volid), ""]:
-            async with _connected(driver):
+            async with connected(driver):
                 await driver.take_over(volume.name, confirm)
 
     async def allocate(
@@ -137,22 +140,31 @@ class Storages(Catalog):
         driver = self._allocator(storage)
         image_format = image_format or (driver.parse(name).format if name else "")
         wanted = self.check_allocation(storage, size_bytes, image_format, kind)
-        async with _connected(driver), local_lock("allocation", storage, vmid):
+        async with connected(driver), local_lock("allocation", storage, vmid):
             if name is None:
                 name = driver.volume_name(vmid, await _free_label(driver, vmid), wanted)
             else:
                 await _require_available(driver, name, vmid, wanted)
             volid = driver.volid(name)
             announce(volid)
-            await driver.create(name, size_bytes)
+            await self._with_space(driver, size_bytes, partial(driver.create, name, size_bytes))
         if kind == Content.rootdir and wanted is ImageFormat.raw:
             try:
-                async with self.opened(volid, local=True) as source, _connected(driver):
+                async with self.opened(volid, local=True) as source, connected(driver):
                     await images.make_filesystem(local_path(source), has_mmp=driver.options.has_mmp)
             except BaseException:
                 await asyncio.shield(driver.free(name))
                 raise
         return volid
+
+    async def _with_space(self, driver: StorageDriver, size_bytes: int, step: Callable[[], Awaitable[None]]) -> None:
+        """Run a step that allocates space, purging the trash if it is in the way."""
+
+        async def run() -> None:
+            async with connected(driver):
+                await step()
+
+        await (self.trash.with_space(driver.options.id, size_bytes, run) if self.trash else run())
 
     def check_allocation(self, storage: str, size_bytes: int, image_format: str, kind: str) -> ImageFormat:
         """Validate an allocation without I/O, and return the format that it would have."""
@@ -187,8 +199,10 @@ class Storages(Catalog):
         driver, volume = self._volume(volid)
         if volume.content is Content.backup:
             return Users()
-        async with _connected(driver):
+        async with connected(driver):
             dependents = tuple(Volid(without_base(driver.volid(one))) for one in await driver.dependents(volume.name))
+        if volume.is_base:
+            dependents = await self._not_in_trash(dependents)
         own = without_base(volid).partition(":")[2]
         location = await _in_thread(volid, lambda: Location(self.entries[driver.options.id], own))
         storages = await _in_thread(volid, lambda: location.storages(self.entries))
@@ -205,7 +219,12 @@ class Storages(Catalog):
         replicas = await guests.replica_volumes(volume.vmid) if volume.vmid else ()
         is_replica = any(f"{storage}:{own}" in map(without_base, replicas) for storage in storages)
         references = tuple(one for one in found if without_base(one.volume) in same)
-        return Users(references, dependents, volume.vmid if is_replica else None)
+        entry = await self.trash.holder_of(volid) if self.trash else ""
+        return Users(references, dependents, volume.vmid if is_replica else None, entry)
+
+    async def _not_in_trash(self, clones: Sequence[Volid]) -> tuple[Volid, ...]:
+        """Drop the linked clones in the trash. They follow their base volume there, or are purged with it."""
+        return tuple([one for one in clones if not (self.trash and await self.trash.holder_of(one))])
 
     async def require_unused(
         self, volid: Volid, verb: str, *, by: Vmid | None = None, allow_clones: bool = False, needs_quorum: bool = True
@@ -216,21 +235,29 @@ class Storages(Catalog):
             raise VolumeInUse(volid, verb, users)
 
     async def free(
-        self, volid: Volid, *, by: Vmid | None = None, to_trash: bool = False, needs_quorum: bool = True
+        self, volid: Volid, *, by: Vmid | None = None, to_trash: bool | DeletedGuest = False, needs_quorum: bool = True
     ) -> None:
-        """Delete a volume and its snapshots, if it exists. Raises VolumeInUse if anything but guest `by` uses it."""
+        """Delete a volume and its snapshots, if it exists. Raises VolumeInUse if anything but guest `by` uses it.
+
+        `to_trash` keeps a guest volume in the storage's trash, if that is enabled: alone, or with a deleted guest.
+        """
         driver, volume = self._volume(volid)
         async with self._base_lock(volid):
             await self.require_no_clones(volid)
             if by:
                 await self.require_unused(volid, "deleted", by=by, needs_quorum=needs_quorum)
-            was_present = await self._may_exist(volid)
+            is_present, is_trashed = await self._may_exist(volid), bool(entry_id_of(volid))
             await self._withdraw_replicas(volid)
-            async with _connected(driver):
+            if self.trash and to_trash and driver.options.trash_days and volume.vmid and is_present and not is_trashed:
+                await self.trash.put(volid, to_trash if isinstance(to_trash, DeletedGuest) else None)
+                return
+            if self.trash and (volume.is_base or is_trashed):
+                await self.trash.purge_clones(volid)
+            async with connected(driver):
                 await driver.free(volume.name)
         self.environment.held.discard(without_base(volid))
-        if was_present:
-            _report(f"freed {volid}")
+        if is_present:
+            report(f"freed {volid}")
 
     async def _may_exist(self, volid: Volid) -> bool:
         try:
@@ -247,7 +274,7 @@ class Storages(Catalog):
     async def name_for(self, volid: Volid, vmid: Vmid) -> Volid:
         """Return an unused ID that makes a volume belong to guest `vmid`."""
         driver, volume = self.require_renamable(volid), self._volume(volid)[1]
-        async with _connected(driver):
+        async with connected(driver):
             name = driver.volume_name(vmid, await _free_label(driver, vmid), ImageFormat(volume.format))
         return driver.volid(f"{volume.base}/{name}" if volume.base else name)
 
@@ -257,7 +284,7 @@ class Storages(Catalog):
         await self.require_unused(volid, "renamed", by=by)
         await self._withdraw_replicas(volid)
         await self.deactivate(volid)
-        async with _connected(driver), local_lock("allocation", driver.options.id, volume.vmid):
+        async with connected(driver), local_lock("allocation", driver.options.id, volume.vmid):
             if volume.vmid is None or volume.path.name in await driver.taken_names(volume.vmid):
                 raise AlreadyExists(f"volume {new} already exists", remedy="try again")
             await driver.rename(parse_volid(volid)[1], volume.name)
@@ -275,8 +302,7 @@ class Storages(Catalog):
             raise Refused(f"{volid} is {before} bytes and cannot shrink", remedy="specify a larger size")
         await self.require_unused(volid, "resized", by=by)
         if size_bytes > before:
-            async with _connected(driver):
-                await driver.resize(name, size_bytes, in_use=in_use)
+            await self._with_space(driver, size_bytes - before, partial(driver.resize, name, size_bytes, in_use=in_use))
         return max(size_bytes, await self.size(volid))
 
     async def size(self, volid: Volid) -> int:
@@ -286,13 +312,13 @@ class Storages(Catalog):
     async def describe(self, volid: Volid) -> VolumeInfo:
         """Return the volume's details. Raises NotFound."""
         driver, volume = self._volume(volid)
-        async with _connected(driver):
+        async with connected(driver):
             return await driver.describe(volume.name)
 
     async def is_zeroed(self, volid: Volid) -> bool:
         """Return whether a new volume reads as zeros wherever nothing is written, so that a copy can skip zeros."""
         driver = self._volume(volid)[0]
-        async with _connected(driver):
+        async with connected(driver):
             return self.type_of(driver.options.id).is_zeroed and await driver.is_zeroed()
 
     async def exists(self, volid: Volid) -> bool:
@@ -307,20 +333,20 @@ class Storages(Catalog):
         check_snapshot_name(snapshot)
         if not driver.rejects_duplicate_snapshots and snapshot in await self.list_snapshots(volid):
             raise driver.duplicate_snapshot(name, snapshot)
-        async with _connected(driver):
+        async with connected(driver):
             await driver.create_snapshot(name, snapshot)
 
     async def check_delete_snapshot(self, volid: Volid, snapshot: str, *, in_use: bool) -> None:
         """Raise Refused if the snapshot cannot be deleted now. `in_use` means that a guest has the volume open."""
         if self.snapshot_method(volid) is not SnapshotMethod.none:
             driver, name = self._snapshots(volid)
-            async with _connected(driver):
+            async with connected(driver):
                 await driver.check_delete_snapshot(name, snapshot, in_use=in_use)
 
     async def delete_snapshot(self, volid: Volid, snapshot: str) -> None:
         """Delete a snapshot if it exists."""
         driver, name = self._snapshots(volid)
-        async with _connected(driver):
+        async with connected(driver):
             await driver.delete_snapshot(name, check_snapshot_name(snapshot))
 
     async def check_rollback(self, volid: Volid, snapshot: str, *, by: Vmid | None = None) -> None:
@@ -334,14 +360,14 @@ class Storages(Catalog):
         """Restore a snapshot of a volume that is not in use. Can be repeated after an interruption."""
         driver, name = self._snapshots(volid)
         await self.check_rollback(volid, snapshot, by=by)
-        async with _connected(driver):
+        async with connected(driver):
             await driver.rollback_snapshot(name, snapshot)
 
     async def list_snapshots(self, volid: Volid) -> list[str]:
         if self.snapshot_method(volid) is SnapshotMethod.none:
             return []
         driver, name = self._snapshots(volid)
-        async with _connected(driver):
+        async with connected(driver):
             return [*await driver.list_snapshots(name)]
 
     async def _require_snapshot(self, volid: Volid, snapshot: str) -> None:
@@ -369,7 +395,7 @@ class Storages(Catalog):
         if by:
             await self.require_unused(volid, "made a base volume", by=by)
         await self.deactivate(volid)
-        async with _connected(driver):
+        async with connected(driver):
             await driver.make_base(volume.name)
         return base
 
@@ -378,7 +404,7 @@ class Storages(Catalog):
         driver, volume = self._volume(base)
         if not isinstance(driver, Clones) or not volume.is_base:
             raise Unsupported(f"{base} is not a base volume that supports linked clones", remedy="make a full clone")
-        async with self._base_lock(base), _connected(driver), local_lock("allocation", driver.options.id, vmid):
+        async with self._base_lock(base), connected(driver), local_lock("allocation", driver.options.id, vmid):
             _, label = await asyncio.gather(driver.describe(volume.name), _free_label(driver, vmid))
             name = driver.clone_name(volume.name, vmid, label)
             announce(driver.volid(name))
@@ -390,8 +416,8 @@ class Storages(Catalog):
         driver, volume = self._volume(base)
         if not isinstance(driver, Clones) or not volume.is_base:
             return []
-        async with _connected(driver):
-            return [driver.volid(name) for name in await driver.clones_of(volume.name)]
+        async with connected(driver):
+            return [*await self._not_in_trash([driver.volid(name) for name in await driver.clones_of(volume.name)])]
 
     async def require_no_clones(self, base: Volid) -> None:
         if clones := await self.clones_of(base):
@@ -409,7 +435,7 @@ class Storages(Catalog):
         driver, volume = self._volume(volid)
         if not isinstance(driver, Annotations):
             raise unsupported(driver, "notes and protection")
-        async with _connected(driver):
+        async with connected(driver):
             await driver.annotate(volume.name, notes=notes, is_protected=is_protected)
 
     async def receive(
@@ -420,50 +446,28 @@ class Storages(Catalog):
         name = f"{self.require_content(storage, content)}/{file_name}"
         if not isinstance(driver, FileContent):
             raise unsupported(driver, "uploads")
-        async with _connected(driver):
+        async with connected(driver):
             return driver.volid(name), await driver.receive(name, algorithm=algorithm)
 
     def read(self, volid: Volid) -> AsyncIterator[bytes]:
         """Stream the volume's file in chunks. Call `describe` first. Raises Unsupported if it is not a file."""
-        driver, volume = self._volume(volid)
+        driver, volume = self._volume(_outside_trash(volid))
         if not isinstance(driver, FileContent):
             raise unsupported(driver, "downloads")
         return driver.read(volume.name)
 
     async def status(self, storage: str) -> Status:
         driver = self.driver(storage)
-        async with _connected(driver):
+        async with connected(driver):
             return await driver.status()
 
-    async def list(self, storage: str, content: str | None = None) -> Sequence[VolumeInfo]:
+    async def list(self, storage: str, content: str | None = None, *, with_trash: bool = False) -> Sequence[VolumeInfo]:
         """List volumes of one content type, or of all allowed types. Raw images match both images and rootdir."""
         driver = self.driver(storage)
         wanted = sorted(driver.options.content) if content is None else [self.require_content(storage, content)]
-        async with _connected(driver):
+        async with connected(driver):
             found = await driver.list_all(wanted)
-        return [*{volume.volid: volume for volume in found}.values()]
-
-
-@contextlib.asynccontextmanager
-async def _connected(driver: StorageDriver) -> AsyncIterator[None]:
-    """Connect a storage, and add its name to the errors of commands that run in the block."""
-    prefix = f"storage {driver.options.id}"
-    try:
-        await driver.connect()
-        yield
-    except CommandFailed as error:
-        if _FULL.search(error.message + error.details.get("stderr", "")):
-            where = driver.section.get("path", "it")
-            remedy = f"free up space in {where}, or use another storage"
-            raise QuotaExceeded(f"{prefix} is full: {error.message}", remedy=remedy) from error
-        if error.message.startswith(prefix):
-            raise
-        raise CommandFailed(f"{prefix}: {error.message}", remedy=error.remedy, details=error.details) from error
-    except Timeout as error:
-        if error.message.startswith(prefix):
-            raise
-        remedy = error.remedy or "check that the storage is responding and not full"
-        raise Timeout(f"{prefix}: {error.message}", remedy=remedy, details=error.details) from error
+        return [*{volume.volid: volume for volume in found if with_trash or not entry_id_of(volume.volid)}.values()]
 
 
 async def _in_thread(volid: Volid, work: Callable[[], T]) -> T:
@@ -473,8 +477,11 @@ async def _in_thread(volid: Volid, work: Callable[[], T]) -> T:
         raise Timeout(f"cannot resolve the path of {volid}", remedy="check that its storage is responding") from None
 
 
-def _report(line: str) -> None:
-    (task.log if (task := current_task()) else log.info)(line)
+def _outside_trash(volid: Volid) -> Volid:
+    """Raise Refused for a name that the trash reserves. Its guest ID may belong to another user by now."""
+    if entry_id_of(volid):
+        raise Refused(f"the name {volid} is reserved for the trash", remedy="see 'kvorum volume trash list'")
+    return volid
 
 
 async def _free_label(driver: GuestVolumes, vmid: Vmid) -> str:
@@ -482,6 +489,7 @@ async def _free_label(driver: GuestVolumes, vmid: Vmid) -> str:
 
 
 async def _require_available(driver: GuestVolumes, name: str, vmid: Vmid, image_format: ImageFormat) -> None:
+    _outside_trash(driver.volid(name))
     volume = driver.parse(name)
     if volume.vmid != vmid or volume.format != image_format or volume.base:
         raise InvalidInput(

@@ -36,20 +36,24 @@ class Users:
     dependents: tuple[Volid, ...] = ()
     # The guest on another node that fails over to this copy.
     replica_of: Vmid | None = None
+    trash_entry: str = ""
 
     def __bool__(self) -> bool:
-        return bool(self.guests or self.dependents or self.replica_of)
+        return bool(self.guests or self.dependents or self.replica_of or self.trash_entry)
 
     def __str__(self) -> str:
         parts = [f"guest {format_names(self.guests)}"] if self.guests else []
         parts += [f"linked clones or overlays: {format_names(self.dependents)}"] if self.dependents else []
         parts += [f"replication, as the replica of guest {self.replica_of}"] if self.replica_of else []
+        parts += [f"trash entry {self.trash_entry}"] if self.trash_entry else []
         return " and by ".join(parts)
 
     @property
     def remedy(self) -> str:
         if self.guests:
             return "remove it from that guest first: kvorum guest set VMID --delete KEY, or delete the snapshot"
+        if self.trash_entry:
+            return f"kvorum volume trash purge {self.trash_entry}"
         if self.dependents:
             return "delete the clones first, or move their disks to another storage"
         return "delete the replication job"

@@ -104,6 +104,7 @@ _TYPE_OPTIONS: dict[str, Schema] = {
         )
     },
     "max-protected-backups": integer(optional=True, minimum=-1, maximum=2**31 - 1),
+    "trash-days": integer("Days to keep deleted guest volumes; 0 disables the trash", optional=True, minimum=0, maximum=3650),
     "keyring": text("Ceph keyring or key", optional=True, max_length=8192),
     "port": integer(optional=True, minimum=1, maximum=65535),
 }  # fmt: skip

@@ -14,6 +14,7 @@ from kvorum.cli.guest_verbs import wait_option
 from kvorum.cli.output import output_option, print_json, print_table
 from kvorum.cli.progress import finish
 from kvorum.cli.session import Session
+from kvorum.cli.volume_trash import trash
 from kvorum.config.sizes import render_size
 from kvorum.errors import InvalidInput, Refused
 
@@ -44,6 +45,9 @@ def volume() -> None:
       kvorum volume upload local https://example.org/debian-12.qcow2
       kvorum volume download local:iso/debian-12.iso
     """
+
+
+volume.add_command(trash)
 
 
 @volume.command("list")

@@ -37,6 +37,7 @@ from kvorum.client.status import StatusApi
 from kvorum.client.storages import StorageApi
 from kvorum.client.store import StoreApi
 from kvorum.client.tasks import TaskApi
+from kvorum.client.trash import TrashApi
 from kvorum.client.vms import VmApi
 from kvorum.client.volumes import VolumeApi
 
@@ -69,6 +70,7 @@ class Client:
         self.snapshots = SnapshotApi(connection)
         self.storages = StorageApi(connection)
         self.imports = ImportApi(connection)
+        self.trash = TrashApi(connection)
         self.volumes = VolumeApi(connection)
         self.guest_agent = GuestAgentApi(connection)
         self.consoles = ConsoleApi(connection)

@@ -15,6 +15,8 @@ const TITLES: Record<string, string> = {
   restoreconfig: "Restore configuration",
   imgcopy: "Upload",
   imgdel: "Delete volume",
+  trashrecover: "Recover from trash",
+  trashpurge: "Purge from trash",
   qmigrate: "Migrate VM",
   vncproxy: "Console",
   termproxy: "Console",

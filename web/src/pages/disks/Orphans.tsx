@@ -6,7 +6,7 @@ import { confirmAction, Table } from "@/ui";
 export default function Orphans({ storage }: { storage: Storage }) {
   const path = storagePath(storage);
   const warning =
-    "Its data is lost. If another cluster or storage entry uses the same location, check that the disk is not in use there.";
+    "Its data is lost unless the storage has a trash. If another cluster uses the same location, check that the disk is not in use there.";
   return (
     <Table
       title="Orphaned disks"

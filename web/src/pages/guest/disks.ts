@@ -75,7 +75,7 @@ export function diskActions(guest: Guest, key: string, config: Config): Action[]
         run: () =>
           confirmAction(
             `Delete ${key}`,
-            `The volume ${file} and all data on it are permanently deleted.`,
+            `The volume ${file} and all data on it are deleted, permanently unless its storage has a trash.`,
             removal,
             "Delete",
           ),

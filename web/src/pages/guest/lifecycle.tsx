@@ -80,7 +80,7 @@ export async function destroy(guest: Guest) {
     danger: true,
     intro: (
       <>
-        This permanently deletes:
+        This deletes the following, permanently unless the storage has a trash:
         <ul>
           {losses.map((loss) => (
             <li key={loss}>{loss}</li>

@@ -18,6 +18,14 @@ import { CONTENT, contentText, TYPES } from "./types";
 
 type Definition = Row<"/storage"> & { content?: string; nodes?: string; disable?: number; problems?: string[] };
 
+const TRASH: Field = {
+  name: "trash-days",
+  label: "Trash (days)",
+  type: "number",
+  min: 0,
+  hint: "Deleted guests and disks can be recovered for this long, unless the storage needs the space.",
+};
+
 function fieldsOf(type: string): Field[] {
   const { fields = [], content = [] } = TYPES[type] ?? {};
   return [
@@ -31,6 +39,7 @@ function fieldsOf(type: string): Field[] {
       options: content.map((value) => ({ value, label: CONTENT[value] ?? "None" })),
     },
     { name: "nodes", label: "Nodes", type: "multiselect", options: nodeOptions, hint: "Select none to use all nodes." },
+    ...(content.includes("rootdir") ? [TRASH] : []),
     { name: "bwlimit", label: "Bandwidth limits (KiB/s)", placeholder: "default=102400,move=51200", advanced: true },
     { name: "disable", label: "Disabled", type: "checkbox" },
   ];
@@ -44,7 +53,7 @@ function add(type: string) {
     title: `Add storage: ${label}`,
     submitLabel: "Add",
     fields: fieldsOf(type),
-    initial: { content: content.includes("rootdir") ? "images,rootdir" : content[0] },
+    initial: content.includes("rootdir") ? { content: "images,rootdir", [TRASH.name]: 2 } : { content: content[0] },
     request: (values) => post("/storage", { type, ...values }),
     onDone,
   });

@@ -47,7 +47,7 @@ export function Volumes({ storage, title, types }: { storage: Storage; title: st
     run: () =>
       confirmAction(
         `Delete ${fileName(volume)}`,
-        `${volume.volid} (${bytes(volume.size)}) is permanently deleted.`,
+        `${volume.volid} (${bytes(volume.size)}) is deleted, permanently unless it is a guest disk on a storage with a trash.`,
         del(path + url`/${volume.volid}`),
         "Delete",
       ),

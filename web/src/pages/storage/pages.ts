@@ -1,8 +1,8 @@
-import { Database, Disc, FileBox, FileCode, Gauge, HardDrive, Import, type LucideIcon } from "lucide-preact";
+import { Database, Disc, FileBox, FileCode, Gauge, HardDrive, Import, type LucideIcon, Trash2 } from "lucide-preact";
 import { h } from "preact";
 import { splitList } from "@/lib/format";
 import type { PageOf, Pages, ScopeProps } from "@/pages/registry";
-import { canAnywhere } from "@/state";
+import { can, canAnywhere } from "@/state";
 
 function contentPage(title: string, icon: LucideIcon, ...types: string[]): PageOf<ScopeProps["storage"]> {
   return {
@@ -27,6 +27,14 @@ export const pages: Pages = {
       order: 40,
       visible: () => canAnywhere("Datastore.Audit", "Datastore.Allocate"),
       load: () => import("./Storages"),
+    },
+    {
+      id: "trash",
+      title: "Trash",
+      icon: Trash2,
+      order: 41,
+      visible: () => can("/storage", "Datastore.Allocate"),
+      load: () => import("./Trash"),
     },
   ],
   storage: [

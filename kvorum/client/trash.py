@@ -1,0 +1,39 @@
+"""Client for TrashService."""
+
+from typing import TYPE_CHECKING
+
+from kvorum.ids import node_resource
+from kvorum.v1 import trash_pb2 as pb
+from kvorum.v1.trash_pb2_grpc import TrashServiceStub
+
+if TYPE_CHECKING:
+    from kvorum.client.connection import Connection
+
+
+class TrashApi:
+    """The guests and volumes that were deleted from storages with `trash-days`."""
+
+    def __init__(self, connection: "Connection") -> None:
+        self._call = connection.call
+        self._stub = TrashServiceStub(connection.channel)
+
+    def list(self, *, storage: str = "", vmid: int = 0) -> list[pb.TrashEntry]:
+        """Return the entries, newest first."""
+        request = pb.ListTrashEntriesRequest(storage=storage, vmid=vmid)
+        response: pb.ListTrashEntriesResponse = self._call(self._stub.ListTrashEntries, request)
+        return list(response.entries)
+
+    def recover(self, entry: str, *, vmid: int = 0, node: str = "", idempotency_key: str = "") -> str:
+        """Recreate a deleted guest, or give a deleted volume to a guest as an unused disk. Return the task's UPID."""
+        request = pb.RecoverTrashEntryRequest(id=entry, vmid=vmid, node=node and node_resource(node))
+        response: pb.RecoverTrashEntryResponse = self._call(
+            self._stub.RecoverTrashEntry, request, idempotency_key=idempotency_key
+        )
+        return response.task
+
+    def purge(self, entry: str, *, idempotency_key: str = "") -> str:
+        """Delete an entry's volumes permanently. Return the task's UPID."""
+        response: pb.DeleteTrashEntryResponse = self._call(
+            self._stub.DeleteTrashEntry, pb.DeleteTrashEntryRequest(id=entry), idempotency_key=idempotency_key
+        )
+        return response.task
