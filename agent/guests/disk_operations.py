@@ -25,10 +25,9 @@ from kvorum.ids import Vmid, Volid
 from .context import OperationContext, resolve
 from .disk_config import Disk, is_disk_key, is_owned, parse_disk
 from .inventory import GuestFile, GuestKind
+from .volume_allocation import ALIGNMENT_BYTES
 
 _POLL_INTERVAL_S = 1.0
-# With direct I/O, QEMU refuses an image whose size is not a multiple of the host's sector size.
-ALIGNMENT_BYTES = 4096
 # Proxmox VE's lock for container disk operations. Without a lock, HA may move a stopped guest's config.
 LOCK = "disk"
 UNLOCK_DISK = "unlock-disk"

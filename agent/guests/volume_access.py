@@ -1,11 +1,13 @@
 """Deletion and download of volumes, with checks that no guest is using them."""
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator
+from contextlib import suppress
 
 from agent.hypervisors.driver import RunState
 from agent.storage.driver import VolumeInfo
 from agent.storage.naming import GUEST_CONTENT, without_base
 from agent.storage.trash_records import DeletedGuest
+from agent.storage.users import VolumeInUse
 from agent.tasks import TaskHandle
 from agent.tasks.queue import TASK_QUEUE_TIMEOUT_S
 from kvorum.errors import Refused
@@ -13,8 +15,7 @@ from kvorum.ids import NodeName, Vmid, Volid
 
 from .context import OperationContext, Storages
 from .disk_config import is_owned
-from .inventory import GuestFile
-from .volume_references import VolumeUse, uses_of_storage, uses_of_volume
+from .volume_references import uses_of_storage
 
 
 async def check_removable(host: OperationContext, storages: Storages, volid: Volid) -> VolumeInfo:
@@ -54,9 +55,8 @@ async def free_if_unreferenced(host: OperationContext, volid: Volid) -> None:
     A failed task may have updated the config and only lost the response. Raises NoQuorum and keeps the volume if
     its users cannot be checked.
     """
-    storages = await host.storages()
-    if not await storages.users(volid):
-        await storages.free(volid)
+    with suppress(VolumeInUse):
+        await (await host.storages()).free(volid)
 
 
 async def free_or_warn(
@@ -68,11 +68,11 @@ async def free_or_warn(
     to_trash: bool | DeletedGuest = False,
 ) -> bool:
     """Free a volume, or warn and return False if anything but guest `by` uses it."""
-    storages = await host.storages()
-    if users := await storages.users(volid, by=by):
-        handle.warn(f"keeping {volid}: it is used by {users}")
+    try:
+        await (await host.storages()).free(volid, by=by, to_trash=to_trash)
+    except VolumeInUse as error:
+        handle.warn(f"keeping {volid}: it is used by {error.users}")
         return False
-    await storages.free(volid, by=by, to_trash=to_trash)
     return True
 
 
@@ -117,21 +117,6 @@ async def owner_of(host: OperationContext, volid: Volid) -> NodeName | None:
     if not (await host.storages()).is_shared(volid):
         return None
     return next((file.node for file in await host.inventory.all() if is_owned(volid, file.vmid)), None)
-
-
-async def uses_of(host: OperationContext, storages: Storages, volid: Volid) -> list[VolumeUse]:
-    """Find references to a volume with a quorum read, since a stale replica could miss some. Raises NoQuorum."""
-    return uses_here(host, storages, await host.inventory.all(linearizable=True), volid)
-
-
-def uses_here(host: OperationContext, storages: Storages, files: Sequence[GuestFile], volid: Volid) -> list[VolumeUse]:
-    """Find references to a volume in `files`.
-
-    For local storage, guests on other nodes are skipped because the same name means a different volume there.
-    """
-    if not storages.is_shared(volid):
-        files = [file for file in files if file.node == host.node()]
-    return uses_of_volume(files, volid)
 
 
 async def _remove(handle: TaskHandle, storages: Storages, volid: Volid) -> None:

@@ -1,4 +1,4 @@
-"""Pure lookup of the guests that reference a volume, used to prevent deleting volumes in use.
+"""Pure lookup of the volumes and host paths that guests' configs name.
 
 All references count: disks, CDs, unused volumes, snapshots and scripts. An unparsable config is assumed to reference
 every volume ID that appears in its text.
@@ -8,7 +8,6 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
-from agent.storage.naming import without_base
 from agent.storage.users import Reference, format_names
 from kvorum.config import parse_properties
 from kvorum.config.guest import default_key
@@ -42,13 +41,6 @@ class VolumeUse:
 
 def uses_of_storage(files: Iterable[GuestFile], storage: str) -> list[VolumeUse]:
     return [use for file in files for use in _uses(file, f"{storage}:") if use.volid.startswith(f"{storage}:")]
-
-
-def uses_of_volume(files: Iterable[GuestFile], volid: Volid) -> list[VolumeUse]:
-    wanted = without_base(volid)
-    storage, _, name = wanted.partition(":")
-    candidates = uses_of_storage((file for file in files if name in file.text), storage)
-    return [use for use in candidates if without_base(use.volid) == wanted]
 
 
 def format_uses(uses: Iterable[VolumeUse]) -> str:

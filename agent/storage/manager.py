@@ -199,10 +199,7 @@ class Storages(Catalog):
         driver, volume = self._volume(volid)
         if volume.content is Content.backup:
             return Users()
-        async with connected(driver):
-            dependents = tuple(Volid(without_base(driver.volid(one))) for one in await driver.dependents(volume.name))
-        if volume.is_base:
-            dependents = await self._not_in_trash(dependents)
+        dependents = await self._dependents(volid)
         own = without_base(volid).partition(":")[2]
         location = await _in_thread(volid, lambda: Location(self.entries[driver.options.id], own))
         storages = await _in_thread(volid, lambda: location.storages(self.entries))
@@ -222,9 +219,13 @@ class Storages(Catalog):
         entry = await self.trash.holder_of(volid) if self.trash else ""
         return Users(references, dependents, volume.vmid if is_replica else None, entry)
 
-    async def _not_in_trash(self, clones: Sequence[Volid]) -> tuple[Volid, ...]:
-        """Drop the linked clones in the trash. They follow their base volume there, or are purged with it."""
-        return tuple([one for one in clones if not (self.trash and await self.trash.holder_of(one))])
+    async def _dependents(self, volid: Volid) -> tuple[Volid, ...]:
+        driver, volume = self._volume(volid)
+        async with connected(driver):
+            found = [Volid(without_base(driver.volid(one))) for one in await driver.dependents(volume.name)]
+        # Linked clones in the trash follow their base volume there, or are purged with it.
+        trash = self.trash if volume.is_base else None
+        return tuple([one for one in found if not (trash and await trash.holder_of(one))])
 
     async def require_unused(
         self, volid: Volid, verb: str, *, by: Vmid | None = None, allow_clones: bool = False, needs_quorum: bool = True
@@ -243,9 +244,7 @@ class Storages(Catalog):
         """
         driver, volume = self._volume(volid)
         async with self._base_lock(volid):
-            await self.require_no_clones(volid)
-            if by:
-                await self.require_unused(volid, "deleted", by=by, needs_quorum=needs_quorum)
+            await self.require_unused(volid, "deleted", by=by, needs_quorum=needs_quorum)
             is_present, is_trashed = await self._may_exist(volid), bool(entry_id_of(volid))
             await self._withdraw_replicas(volid)
             if self.trash and to_trash and driver.options.trash_days and volume.vmid and is_present and not is_trashed:
@@ -392,8 +391,7 @@ class Storages(Catalog):
             raise AlreadyExists(f"volume {base} already exists", remedy="remove it first")
         elif snapshots := await self.list_snapshots(volid):
             raise Refused(f"{volid} has snapshots: {', '.join(snapshots)}", remedy="delete them first")
-        if by:
-            await self.require_unused(volid, "made a base volume", by=by)
+        await self.require_unused(volid, "made a base volume", by=by)
         await self.deactivate(volid)
         async with connected(driver):
             await driver.make_base(volume.name)
@@ -411,20 +409,10 @@ class Storages(Catalog):
             await driver.clone(volume.name, name)
         return driver.volid(name)
 
-    async def clones_of(self, base: Volid) -> list[Volid]:
-        """Return the linked clones that depend on a volume."""
-        driver, volume = self._volume(base)
-        if not isinstance(driver, Clones) or not volume.is_base:
-            return []
-        async with connected(driver):
-            return [*await self._not_in_trash([driver.volid(name) for name in await driver.clones_of(volume.name)])]
-
     async def require_no_clones(self, base: Volid) -> None:
-        if clones := await self.clones_of(base):
-            raise Refused(
-                f"base volume {base} is used by linked clones: {', '.join(map(without_base, clones[:5]))}",
-                remedy="delete the clones first, or move their disks to another storage",
-            )
+        """Raise VolumeInUse if linked clones or overlays read from a volume."""
+        if dependents := await self._dependents(base):
+            raise VolumeInUse(base, "deleted", Users(dependents=dependents))
 
     def _base_lock(self, volid: Volid) -> contextlib.AbstractAsyncContextManager[object]:
         """Serialise cloning and deleting a base volume. Both run on the node that owns its template."""

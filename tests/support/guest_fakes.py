@@ -281,8 +281,7 @@ class FakeStorages:
     require_unused = Storages.require_unused
 
     async def free(self, volid, *, by=None, to_trash=False, needs_quorum=True):
-        if by:
-            await self.require_unused(volid, "deleted", by=by, needs_quorum=needs_quorum)
+        await self.require_unused(volid, "deleted", by=by, needs_quorum=needs_quorum)
         self.volumes.pop(volid, None)
 
 

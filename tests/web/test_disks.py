@@ -40,3 +40,25 @@ def test_the_pools_page_loads_on_a_node_without_pools(ui, api):
     ui.go("node/n1/pools")
     expect(ui.main).to_contain_text("Thin pools")
     assert api.nodes("n1").disks.lvmthin.get() == []
+
+
+def test_a_deleted_guest_is_recovered_from_the_trash(ui, api, client):
+    ui.go("datacenter/storage")
+    ui.menu("Add storage", "Directory")
+    ui.submit({"Name": "bin", "Path": "/var/lib/vz/bin"})
+    expect(ui.row("bin")).to_be_visible()
+    assert api.storage("bin").get()["trash-days"] == "2"
+    client.tasks.wait(client.guests.create(404, GUEST_KIND_VM, {"name": "phoenix", "scsi0": "bin:0.001"}, node="n1"))
+    client.tasks.wait(client.guests.delete(404))
+    ui.go("datacenter/trash")
+    ui.row_action("phoenix", "Recover")
+    ui.submit({"Guest ID": 405})
+    expect(ui.row("phoenix")).to_have_count(0)
+    assert api.nodes("n1").qemu(405).config.get()["scsi0"].startswith("bin:405/vm-405-disk-0.qcow2")
+    client.tasks.wait(client.guests.delete(405))
+    ui.go("datacenter/storage")
+    ui.go("datacenter/trash")
+    ui.row_action("phoenix", "Purge")
+    ui.submit()
+    expect(ui.row("phoenix")).to_have_count(0)
+    api.storage("bin").delete()

@@ -108,8 +108,28 @@ class BtrfsStorage(directory.DirectoryStorage):
         await super().free(name)
 
     async def rename(self, name: str, new_name: str) -> None:
-        place = self._subvolume if self._is_native(name) else self.path
-        await self._move(place(name), place(new_name))
+        if self._is_native(name):
+            await self._move_subvolume(self._subvolume(name), self._subvolume(new_name))
+            await self._in_time("rename", lambda: self._close_directory(new_name))
+        else:
+            await super().rename(name, new_name)
+
+    async def rename_snapshots(self, name: str, new_name: str) -> None:
+        if not self._is_native(name):
+            await super().rename_snapshots(name, new_name)
+            return
+        for snapshot in await self.list_snapshots(name):
+            await self._move_subvolume(self._subvolume(name, snapshot), self._subvolume(new_name, snapshot))
+
+    async def _move_subvolume(self, old: Path, new: Path) -> None:
+        # The kernel does not move a read-only subvolume to another directory.
+        query: list[str | Path] = ["btrfs", "property", "get", "-ts", old, "ro"]
+        is_locked = old.parent != new.parent and "true" in (await run(query, timeout_s=FREE_TIMEOUT_S)).text
+        if is_locked:
+            await _btrfs("property", "set", "-f", "-ts", old, "ro", "false")
+        await self._move(old, new)
+        if is_locked:
+            await _btrfs("property", "set", "-ts", new, "ro", "true")
 
     def snapshot_method(self, name: str) -> SnapshotMethod:
         return SnapshotMethod.native if self._is_native(name) else super().snapshot_method(name)

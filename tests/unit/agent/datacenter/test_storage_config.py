@@ -7,9 +7,8 @@ import pytest
 
 from agent.datacenter import storage_config
 from agent.guests.context import OperationContext
-from agent.guests.volume_references import format_uses, uses_of_storage, uses_of_volume
+from agent.guests.volume_references import format_uses, uses_of_storage
 from kvorum.errors import AlreadyExists, InvalidInput, NotFound, Refused, StaleVersion
-from kvorum.ids import Volid
 
 from support.guest_fakes import FakeEntry, FakeStore, fake_host
 
@@ -101,6 +100,4 @@ async def test_removing_storage_in_use_fails_and_lists_guests(host: OperationCon
 async def test_uses_are_found_in_disks_drives_and_snapshots(host: OperationContext) -> None:
     files = await host.inventory.all()
     assert [(use.vmid, use.key) for use in uses_of_storage(files, "old")] == [(100, "ide2"), (100, "scsi1")]
-    assert [use.key for use in uses_of_volume(files, Volid("old:iso/x.iso"))] == ["ide2"]
-    assert uses_of_volume(files, Volid("old:iso/x.is")) == []
     assert format_uses(uses_of_storage(files, "old") * 2) == "100 (ide2), 100 (scsi1)"

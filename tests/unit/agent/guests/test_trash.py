@@ -1,6 +1,7 @@
 """The trash on a directory storage. tests/cluster/test_trash.py covers the other types and boots the guests."""
 
 import random
+import subprocess
 import time
 from dataclasses import replace
 
@@ -156,6 +157,23 @@ async def test_the_next_owner_of_the_id_cannot_reach_a_volume_in_the_trash(node)
     assert [one.volid for one in await orphaned_volumes(node.host, "local")] == [stored]
     await node.run(remove_volume, stored)
     assert node.files() == set()
+
+
+async def test_a_volume_chain_comes_back_whole_and_only_under_its_own_name(node):
+    directory = node.root / "n1/images/100"
+    directory.mkdir(parents=True)
+    layer = "snap-s1-vm-100-disk-0.qcow2"
+    for arguments in ([layer, "1M"], ["-b", layer, "-F", "qcow2", "vm-100-disk-0.qcow2"]):
+        subprocess.run(["qemu-img", "create", "-q", "-f", "qcow2", *arguments], cwd=directory, check=True)
+    node.guest("scsi0: local:100/vm-100-disk-0.qcow2\n")
+    files = node.files()
+    await node.run(delete_guest, 100)
+    assert not files & node.files()
+    with pytest.raises(Refused, match="must keep its name"):
+        await node.run(trash.recover, await node.entry(), 120)
+    await node.handle.roll_back()
+    await node.run(trash.recover, await node.entry(), 100)
+    assert node.files() == files
 
 
 async def template_and_clone(node):
@@ -342,7 +360,8 @@ def test_the_purge_takes_the_expired_and_then_no_more_than_the_oldest_that_are_n
 def test_trash_days_is_checked():
     assert make_section("a", "zfspool", {"pool": "tank", "trash-days": "2"})["trash-days"] == "2"
     for days in ("-1", "1.5", "two", "", "4000"):
-        with pytest.raises(InvalidInput, match="trash-days"):
+        with pytest.raises(InvalidInput) as refusal:
             make_section("a", "dir", {"path": "/a", "trash-days": days})
+        assert refusal.value.field == "trash-days"
     with pytest.raises(Unsupported):
         make_section("a", "iscsi", {"portal": "nas", "target": "iqn.a", "trash-days": "2"})

@@ -14,7 +14,7 @@ from agent.hypervisors.driver import RunState
 from agent.storage import Storages
 from agent.tasks.handle import run_as
 from ha.replicas import Replica, parse_replica, replica_path
-from kvorum.errors import NoQuorum, Refused
+from kvorum.errors import InvalidInput, NoQuorum, Refused
 
 from support.guest_fakes import FakeDriver, FakeHandle, FakeStore, fake_host
 
@@ -93,6 +93,19 @@ async def test_a_second_storage_on_the_same_path_neither_lists_nor_removes_a_dis
     assert node.file.exists() and await orphaned_volumes(node.host, "twin") == []
 
 
+@pytest.mark.parametrize("below", ["snap-s1-vm-102-disk-0.qcow2", "vm-102-disk-1.qcow2"])
+async def test_a_backing_file_is_neither_an_orphan_nor_removable(node, below):
+    directory = node.root / "vz/images/102"
+    directory.mkdir()
+    for arguments in ([below, "1M"], ["-b", below, "-F", "qcow2", "vm-102-disk-0.qcow2"]):
+        subprocess.run(["qemu-img", "create", "-q", "-f", "qcow2", *arguments], cwd=directory, check=True)
+    node.guest(102, "scsi0: local:102/vm-102-disk-0.qcow2\n")
+    assert [one.volid for one in await orphaned_volumes(node.host, "local")] == [DISK]
+    with pytest.raises((Refused, InvalidInput)):
+        await node.run(remove_volume, f"local:102/{below}")
+    assert (directory / below).exists()
+
+
 async def test_a_bind_mount_is_the_same_location(tmp_path):
     node = Node(tmp_path, f"dir: twin\n\tpath {tmp_path}/twin\n")
     (tmp_path / "twin").mkdir()
@@ -154,15 +167,17 @@ async def test_a_device_path_uses_an_inactive_logical_volume(tmp_path, path):
 
 
 async def test_the_storage_layer_refuses_every_destructive_step(node):
-    await node.storages.create_snapshot(DISK, "s1")
     node.guest(101, f"scsi0: {DISK}\n")
+    with pytest.raises(Refused, match="used by guest 101"):
+        await node.storages.make_base(DISK)
+    await node.storages.create_snapshot(DISK, "s1")
     for step in (
         lambda **by: node.storages.free(DISK, **by),
         lambda **by: node.storages.resize(DISK, 2 * MIB, **by),
         lambda **by: node.storages.rollback_snapshot(DISK, "s1", **by),
         lambda **by: node.storages.rename(DISK, "local:102/vm-102-disk-0.raw", **by),
     ):
-        for by in ({"by": 100},):
+        for by in ({}, {"by": 100}):
             with pytest.raises(Refused, match="used by guest 101"):
                 await step(**by)
     node.store.is_quorate = False

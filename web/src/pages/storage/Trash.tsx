@@ -38,7 +38,8 @@ export default function Trash() {
         { title: "Node", value: "node", secondary: true },
         {
           title: "Volumes",
-          value: ({ volumes }) => volumes.map(({ volid, size }) => volid + (size ? ` (${bytes(size)})` : "")).join(", "),
+          value: ({ volumes }) =>
+            volumes.map(({ volid, size }) => volid + (size ? ` (${bytes(size)})` : "")).join(", "),
           wrap: true,
           secondary: true,
         },
