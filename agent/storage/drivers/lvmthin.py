@@ -50,7 +50,8 @@ class ThinStorage(LvmStorage, Snapshots, Clones):
         percent, part = max((float(row[f"{part}_percent"] or 0), part) for part in ("data", "metadata"))
         warning = f"thin pool {part} is {percent:.0f}% full; writes fail at 100%" if percent >= WARNING_PERCENT else ""
         total, used = int(row["lv_size"]), used_bytes(row)
-        return Status(total, used, total - used, warning)
+        is_short = float(row["metadata_percent"] or 0) >= WARNING_PERCENT
+        return Status(total, used, total - used, warning, is_metadata_short=is_short)
 
     async def create_snapshot(self, name: str, snapshot: str) -> None:
         await lvm("lvcreate", "-s", "-pr", "-n", snapshot_volume(name, snapshot), self._lv(name))
