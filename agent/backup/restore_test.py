@@ -167,7 +167,7 @@ async def remove_copy(host: OperationContext, arguments: Mapping[str, str]) -> N
         if is_copy(file := await host.own(Vmid(int(arguments["vmid"])))):
             async with undoing() as handle:
                 await stop_guest(host, handle, file.vmid)
-                await delete_guest(host, handle, file.vmid)
+                await delete_guest(host, handle, file.vmid, to_trash=False)
 
 
 async def load_results(host: OperationContext) -> dict[int, Result]:
