@@ -10,7 +10,7 @@ TOTAL_MAX_BYTES = 2 << 20
 _IMPORTED = re.compile(
     r"(storage|user|domains|datacenter|ha/(resources|groups|rules)|mapping/(pci|usb)|priv/(token|tfa))\.cfg"
     r"|nodes/[\w-]+/(qemu-server|lxc)/[1-9][0-9]{2,8}\.conf|firewall/(cluster|[0-9]+)\.fw"
-    r"|priv/(storage|ceph|realm)/\w[\w.-]*\.(pw|enc|keyring|secret)",
+    r"|priv/(storage|ceph|realm)/\w[\w.-]*\.(pw|enc|keyring|secret|master\.pem)",
     re.ASCII,
 )
 # Keys, certificates and run-time state of the old cluster, which are not reported.

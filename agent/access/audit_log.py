@@ -70,7 +70,18 @@ _SECRET_IN = frozenset(
     }
 )
 # Secret guest, storage and realm settings. Includes unsupported types, because rejected requests are audited too.
-_SECRET_KEYS = frozenset({"cipassword", "client-key", "password", "encryption-key", "keyring", "secret-key"})
+_SECRET_KEYS = frozenset(
+    {
+        "cipassword",
+        "client-key",
+        "password",
+        "encryption-key",
+        "keyring",
+        "secret-key",
+        "master-pubkey",
+        "repository-id",
+    }
+)
 
 
 class AuditLog:

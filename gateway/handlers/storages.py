@@ -93,7 +93,7 @@ _TYPE_OPTIONS: dict[str, Schema] = {
             "base", "blocksize", "bwlimit", "content-dirs", "datastore", "domain", "export", "fingerprint", "format", "fs-name",
             "monhost", "namespace", "options", "password", "pool", "portal", "preallocation", "prune-backups", "server", "share",
             "smbversion", "subdir", "target", "thinpool", "username", "vgname", "data-pool", "mountpoint",
-            "repository", "access-key", "secret-key", "encryption-key",
+            "repository", "access-key", "secret-key", "encryption-key", "master-pubkey", "repository-id",
         )
     },
     **{

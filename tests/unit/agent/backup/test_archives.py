@@ -1,5 +1,6 @@
 """Archive pipelines with real tar, compressors, qemu-nbd and restic, and a stand-in for proxmox-backup-client."""
 
+import base64
 import io
 import os
 import random
@@ -15,6 +16,7 @@ from agent.backup.scratch import Workspace
 from agent.backup.volumes import disk_address, tar_creator, tar_extractor
 from agent.host.pipeline import Stage, run_pipeline
 from agent.storage import Storages
+from agent.storage.drivers import pbs
 from agent.storage.environment import Environment
 from agent.storage.sources import FileSource
 from agent.tasks.inline import InlineHandle
@@ -212,3 +214,16 @@ async def test_the_number_of_protected_backups_is_limited(space, tmp_path):
         await archives.require_protectable(storages, second)
     with pytest.raises(Refused, match="allows 1 protected"):
         await archives.new_volid(storages, BackupOptions(protected="1"), "qemu-100")
+
+
+async def test_an_encrypted_upload_uses_the_master_key(tmp_path):
+    pem = "-----BEGIN PUBLIC KEY-----\nAAAA\n-----END PUBLIC KEY-----\n"
+    key = pbs.TYPE.options["master-pubkey"].check(base64.b64encode(pem.encode()).decode(), "master-pubkey")
+
+    async def secret(path):
+        return key.encode() if path == "priv/storage/pbs.master.pem" else b"secret"
+
+    text = "pbs: pbs\n\tserver 127.0.0.1\n\tdatastore one\n"
+    driver = Storages.parse(text, environment=Environment(secret, run_directory=tmp_path)).driver("pbs")
+    *_, flag, path = (await driver._stage("backup")).argv
+    assert (flag, Path(path).read_text()) == ("--master-pubkey-file", pem)
