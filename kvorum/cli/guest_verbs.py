@@ -1,8 +1,10 @@
 """The subcommands shared by `guest`, `vm` and `ct`, instantiated once per command group."""
 
+import re
 import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
+from urllib.parse import quote
 
 import rich_click as click
 
@@ -67,7 +69,8 @@ def parse_settings(settings: tuple[str, ...]) -> dict[str, str]:
                 field="KEY=VALUE",
                 remedy="use KEY=VALUE, such as memory=512 or net0=virtio,bridge=vmbr0",
             )
-        config[key] = value
+        # A config value is one line, and an authorized_keys file often has several.
+        config[key] = quote(value, safe="") if key == "sshkeys" and re.search(r"[\r\n]", value) else value
     return config
 
 
