@@ -5,6 +5,8 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Literal
 
+from ha.keeper.watchdog import IN_USE
+from ha.keeper.watchdog_choice import DEVICE_ENV
 from kvorum import __version__
 from kvorum.node import AGENT_PORT, GATEWAY_PORT, RAFT_PORT
 
@@ -122,10 +124,13 @@ def _ports(facts: Facts) -> Check:
 def _watchdog(facts: Facts) -> Check:
     if not facts.watchdog or facts.watchdog.startswith("none"):
         fix = "load the hardware watchdog's driver or run 'modprobe softdog'"
+        if DEVICE_ENV in facts.watchdog:
+            fix = "in /etc/default/kvorum, name a device path or one of /sys/class/watchdog/*/identity, not a module"
         message = f"{facts.watchdog or 'none'}; an HA guest may run twice if this node hangs"
         return Check("watchdog", "warning", message, fix)
     if "NOT ARMED" in facts.watchdog:
-        return Check("watchdog", "failure", facts.watchdog, "stop its other user, such as systemd's RuntimeWatchdogSec")
+        fix = "stop its other user, such as systemd's RuntimeWatchdogSec"
+        return Check("watchdog", "warning" if IN_USE in facts.watchdog else "failure", facts.watchdog, fix)
     if "nowayout" in facts.watchdog:
         return Check("watchdog", "warning", facts.watchdog, "load the driver with nowayout=0")
     if ", but " in facts.watchdog:

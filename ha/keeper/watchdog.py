@@ -5,6 +5,7 @@ startup.
 """
 
 import ctypes
+import errno
 import fcntl
 import logging
 import os
@@ -32,6 +33,8 @@ REOPEN_S = 1.0
 SYSFS_DIR = Path("/sys/class/watchdog/watchdog0")
 # Timeouts to try for an idle device that cannot be disarmed. Drivers reject values above their limit.
 IDLE_TIMEOUTS_S = (3600, 600, 255, 120, 60, 30)
+# Describes a device that is not needed yet, but could not be armed.
+IN_USE = "is in use by another program"
 # linux/watchdog.h
 _WDIOC_GETSUPPORT = 0x80285700
 _WDIOC_SETTIMEOUT = 0xC0045706
@@ -125,9 +128,11 @@ class Device:
     def disarm(self) -> None:
         self._wanted_s, self._trouble = 0.0, ""
         if self._handle is None and self._fact("state") == "active":
-            # A killed keeper left the device armed.
-            with suppress(OSError):
+            # A killed keeper left the device armed, or another program has it open.
+            try:
                 self._handle = os.open(self._path, os.O_WRONLY | os.O_CLOEXEC)
+            except OSError as error:
+                self._trouble = IN_USE if error.errno == errno.EBUSY else ""
         if self._handle is None:
             return
         if not self.is_unstoppable():
@@ -166,6 +171,8 @@ class Device:
         kind = "softdog" if self._identity == SOFTDOG else f"hardware ({named})"
         if self._handle is not None and not self._wanted_s:
             return f"{kind} {self._path}, idle, but cannot be disarmed (nowayout), {self._granted_s} s"
+        if self._trouble == IN_USE and self._fact("state") != "active":
+            self._trouble = ""
         if self._handle is None:
             return f"{kind} {self._path}, " + (f"NOT ARMED: it {self._trouble}" if self._trouble else "not armed")
         if self._is_alarm_only or (self._is_slow() and self._granted_s > WATCHDOG_MAX_S):

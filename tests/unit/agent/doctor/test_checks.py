@@ -45,6 +45,7 @@ HEALTHY = Facts(
         ({"versions": {"QEMU": "6.2.0"}}, "hypervisors", "warning"),
         ({"watchdog": ""}, "watchdog", "warning"),
         ({"watchdog": "softdog, NOT ARMED"}, "watchdog", "failure"),
+        ({"watchdog": "softdog, NOT ARMED: it is in use by another program"}, "watchdog", "warning"),
         ({"exposed_paths": ["/run/libvirt/libvirt-sock"]}, "permissions", "failure"),
         ({"view": None}, "quorum", "failure"),
         ({"view": MembershipView(is_active=True)}, "quorum", "failure"),
@@ -57,3 +58,9 @@ def test_a_fault_is_reported_with_a_fix(change, name, status):
     (check,) = (check for check in evaluate(replace(HEALTHY, **change)) if check.status != "ok")
     assert (check.name, check.status) == (name, status)
     assert check.fix
+
+
+def test_a_watchdog_choice_that_matches_nothing_is_not_answered_with_softdog():
+    facts = replace(HEALTHY, watchdog="none: no device matches KVORUM_WATCHDOG_DEVICE=ipmi_watchdog")
+    (check,) = (check for check in evaluate(facts) if check.status != "ok")
+    assert "/etc/default/kvorum" in check.fix and "modprobe softdog" not in check.fix

@@ -1,5 +1,6 @@
 """Watchdog selection, and the messages sent to a containerized host's supervisor."""
 
+import errno
 import logging
 import os
 import socket
@@ -298,6 +299,20 @@ def test_device_left_armed_by_killed_keeper_is_disarmed(tmp_path: Path, monkeypa
     driver = FakeDriver(tmp_path, monkeypatch, state="active")
     driver.open().disarm()
     assert driver.written == b"V"
+
+
+def test_a_device_that_systemd_holds_is_reported_before_it_is_needed(tmp_path, monkeypatch):
+    def busy(*_):
+        raise OSError(errno.EBUSY, "Device or resource busy")
+
+    driver = FakeDriver(tmp_path, monkeypatch, state="active")
+    device = driver.open()
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "open", busy)
+        device.disarm()
+    assert watchdog_warnings({"n1": device.describe()}) and "in use by another program" in device.describe()
+    (driver.facts / "state").write_text("inactive\n")
+    assert device.describe().endswith("not armed")
 
 
 def test_disarm_does_not_open_inactive_device(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
