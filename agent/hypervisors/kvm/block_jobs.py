@@ -12,11 +12,13 @@ import libvirt
 from agent.hypervisors.capabilities import Progress
 from agent.hypervisors.driver import Guest, Volume
 from agent.storage.sources import BlockSource
+from agent.tasks import warn
 from kvorum.errors import CommandFailed, NotFound
 from kvorum.ids import Vmid
 
 from . import nbd
 from .disk_source import disk_type, source_element
+from .domain_disks import avoids_io_uring
 from .elements import Element, element
 from .live import POLL_S, LiveDomains, find_disk, source_of, target_of, text_of
 
@@ -47,6 +49,8 @@ class KvmBlockJobs(LiveDomains):
 
         await self._change(guest.vmid, nbd.activate_disks)
         await self._define_secrets(targets.values())
+        if switch:
+            await self._warn_of_io_uring(guest, targets)
         try:
             for key, name in names.items():
                 disk = _disk(targets[key])
@@ -62,6 +66,17 @@ class KvmBlockJobs(LiveDomains):
         except BaseException:
             await asyncio.shield(self.abort_block_jobs(guest.vmid))
             raise
+
+    async def _warn_of_io_uring(self, guest: Guest, targets: Mapping[str, Volume]) -> None:
+        """Warn about disks whose I/O mode does not suit their new storage. libvirt cannot change it while they run."""
+        live = await self._live_xml(guest.vmid)
+        for key, volume in targets.items():
+            disk = find_disk(live, target_of(guest, key))
+            if disk is not None and disk.xpath("driver[@io='io_uring']") and avoids_io_uring(volume, guest.config[key]):
+                warn(
+                    f"{key}: the running VM keeps aio=io_uring, which can hang on a storage of type "
+                    f"{volume.storage_type}; run 'kvorum vm reboot {guest.vmid}' after the move"
+                )
 
     async def _wait_for_mirrors(self, vmid: Vmid, names: Mapping[str, str], progress: Progress) -> None:
         while True:

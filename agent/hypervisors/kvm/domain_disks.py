@@ -248,11 +248,22 @@ def _driver(slot: DiskSlot, options: dict[str, str], volume: Volume | None, *, h
 
 
 def _default_aio(volume: Volume, *, is_direct: bool, has_io_uring: bool) -> str:
-    """Choose io_uring, except where it is known to hang: on thick LVM, on CIFS, and on kernel RBD with a host cache."""
-    is_cached_rbd = volume.storage_type == "rbd" and isinstance(volume.source, BlockSource) and not is_direct
-    if has_io_uring and volume.storage_type not in ("lvm", "cifs") and not is_cached_rbd:
+    if has_io_uring and not _hangs_with_io_uring(volume, is_direct=is_direct):
         return "io_uring"
     return "native" if is_direct else "threads"
+
+
+def _hangs_with_io_uring(volume: Volume, *, is_direct: bool) -> bool:
+    """Return True for thick LVM, CIFS, and kernel RBD with a host cache."""
+    is_cached_rbd = volume.storage_type == "rbd" and isinstance(volume.source, BlockSource) and not is_direct
+    return volume.storage_type in ("lvm", "cifs") or is_cached_rbd
+
+
+def avoids_io_uring(volume: Volume, setting: str) -> bool:
+    """Return whether a disk with this config value should stop using io_uring once it has moved to `volume`."""
+    options = parse_properties(setting, default_key="file", field=volume.key)
+    is_direct = options.get("cache", "none") in ("none", "directsync")
+    return "aio" not in options and _hangs_with_io_uring(volume, is_direct=is_direct)
 
 
 def _target(slot: DiskSlot, options: dict[str, str], *, is_cdrom: bool) -> Element:
