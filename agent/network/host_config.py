@@ -90,8 +90,11 @@ class HostConfig:
                 raise Refused(f"{name} is used by {', '.join(users)}", remedy="change or remove those first")
             self.main.remove(name)
 
-    def bridge_nic(self, nic: str, bridge: str, mac: str) -> None:
-        """Make `nic` the port of a new bridge, which takes over its addresses, routes and MAC address."""
+    def bridge_nic(self, nic: str, bridge: str, mac: str, mtu: str = "") -> None:
+        """Make `nic` the port of a new bridge, which takes over its addresses, aliases, routes and MAC address.
+
+        `mtu` is the NIC's current MTU, which a command or a DHCP server may have set.
+        """
         with self._editing(nic):
             known = self.settings()
             if check_name(bridge) in known or bridge in self.present:
@@ -109,12 +112,35 @@ class HostConfig:
                 is_needed = kept or stanza is self.main.stanzas[nic][0]
                 stanza.header = f"iface {nic} {stanza.family or 'inet'} manual\n" if is_needed else ""
                 stanza.body[:0] = kept
+            moved += "".join(self._take_alias(name, nic, bridge) for name in known if name.startswith(f"{nic}:"))
             self.main = InterfacesFile(self.main.to_bytes() + moved.encode(errors="surrogateescape"), self.main.path)
+            if "mtu" not in known[nic] and mtu not in ("", "1500"):
+                self.main.set(nic, "mtu", mtu)
+                known = self.settings()
             options = {**_DEFAULTS["bridge"], "bridge-ports": nic, "hwaddress": mac, "mtu": known[nic].get("mtu", "")}
             for key, value in options.items():
                 self.main.set(bridge, key, value)
             for name in (nic, bridge):
                 self.main.set_autostart(name, True)
+
+    def _take_alias(self, alias: str, nic: str, bridge: str) -> str:
+        """Remove an alias such as `eth0:1`, and return its stanzas as those of the bridge.
+
+        ifupdown2 treats an alias as one more stanza of its NIC, and a bridge port gets no addresses.
+        """
+        if reason := self.why_locked(alias):
+            raise Refused(reason)
+        if alias not in self.main.autostart:
+            raise Refused(
+                f"{alias} is not started at boot, but ifupdown2 cannot start it separately from {nic}",
+                remedy=f"add 'auto {alias}' to {self.main.path}, or remove its stanza",
+            )
+        text = ""
+        for stanza in self.main.stanzas[alias]:
+            text += " ".join(["\niface", bridge, *stanza.words[2:]]) + "\n"
+            text += "".join(_renamed(_renamed(line, alias, bridge), nic, bridge) for line in stanza.take_options())
+        self.main.remove(alias)
+        return text
 
     def _add(self, name: str, kind: str) -> None:
         self.main.stanza(name, "inet")

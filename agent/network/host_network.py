@@ -43,7 +43,8 @@ class HostNetwork:
             nic = nic or next((route["dev"] for route in routes if "dev" in route), "")
         if not nic:
             raise NotFound("this node has no default route", remedy="name the interface to bridge")
-        await self.edit(lambda config: config.bridge_nic(nic, bridge, links.attribute(nic, "address")), is_checked=True)
+        mac, mtu = (links.attribute(nic, name) for name in ("address", "mtu"))
+        await self.edit(lambda config: config.bridge_nic(nic, bridge, mac, mtu), is_checked=True)
 
     async def apply(self, handle: TaskHandle, plan: Plan) -> None:
         """Start the reload and wait until it is applied, awaits confirmation or has been rolled back."""

@@ -81,6 +81,15 @@ def address_commands(saved: KernelState, now: KernelState) -> Iterator[str]:
             yield f"address add {cidr} dev {name}{lifetime if expires else ''}"
 
 
+def lost_by_new_ports(saved: KernelState, now: KernelState) -> Iterator[tuple[str, str]]:
+    """Yield the name and each permanent address of interfaces that became ports, unless the address has moved."""
+    present = {cidr for _, cidr in _addresses(now)}
+    for (name, cidr), info in _addresses(saved).items():
+        is_new_port = "master" in now.interfaces.get(name, {}) and "master" not in saved.interfaces[name]
+        if is_new_port and not info.get("dynamic") and cidr not in present:
+            yield name, cidr
+
+
 def _addresses(state: KernelState) -> dict[tuple[str, str], Row]:
     return {
         (name, f"{info['local']}{' peer ' + info['address'] if 'address' in info else ''}/{info['prefixlen']}"): info

@@ -106,7 +106,7 @@ class Reload:
         translate_slaac(original)
         files.write(files.rollback, original.to_bytes())
         files.write(files.current, read(files.staged))
-        reloading = asyncio.create_task(self._reload())
+        reloading = asyncio.create_task(self._reload(before))
         try:
             await self._watch(reloading, needed)
         except Exception as error:
@@ -122,11 +122,14 @@ class Reload:
         files.write(files.current, read(files.current))
         files.report("applied", *reloading.result())
 
-    async def _reload(self) -> list[str]:
+    async def _reload(self, before: kernel_state.KernelState) -> list[str]:
         await dhcp.hand_over(self._old, self._new)
         warnings = await _ifupdown("ifreload", "-a")
         if problems := await ports.reattach(self._guests):
             raise Refused(f"running guests would be disconnected: {'; '.join(problems[:5])}")
+        now = await kernel_state.record({*before.interfaces, *self._new.settings()})
+        for name, cidr in kernel_state.lost_by_new_ports(before, now):
+            warnings.append(f"{name} lost {cidr}, which is not in {self._files.current}")
         return warnings
 
     async def _watch(self, reloading: asyncio.Task[list[str]], needed: int) -> None:

@@ -142,6 +142,31 @@ def test_a_failed_rollback_restores_addresses_and_routes(cluster):
     assert "via 198.18.0.1 dev eth2" in n1.run(["ip", "route", "show", "198.19.0.0/24"]).stdout
 
 
+def test_bridging_keeps_aliases_and_the_mtu_and_reports_what_it_drops(cluster):
+    _, _, _, n2 = cluster
+    n2.run(["ip", "link", "add", "eth3", "up", "mtu", "1400", "type", "veth"])
+    for host in (1, 2, 3):
+        n2.run(["ip", "address", "add", f"198.18.3.{host}/24", "dev", "eth3"])
+    for name, host in (("eth3", 1), ("eth3:1", 2)):
+        stanza = f"auto {name}\\niface {name} inet static\\n address 198.18.3.{host}/24"
+        n2.run(["sed", "-i", f"$a {stanza}", "/etc/network/interfaces"])
+    done = n2.run(["kvorum", "network", "init", "eth3", "--bridge", "vmbr4"])
+    assert (addresses(n2, "vmbr4"), sysfs(n2, "vmbr4/mtu")) == (["198.18.3.1/24", "198.18.3.2/24"], "1400")
+    assert "eth3 lost 198.18.3.3/24" in done.stdout + done.stderr
+
+
+def test_files_that_ifupdown2_would_not_read_are_refused(cluster):
+    _, client, _, n2 = cluster
+    n2.run(["sh", "-c", "mkdir /etc/network/more && printf 'auto eth9\\niface eth9\\n' > /etc/network/more/eth9"])
+    # ifupdown2 rejects the first line, and takes the last one for an option.
+    for position in ("1i", "$a"):
+        n2.run(["sed", "-i", f"{position} source-directory more", "/etc/network/interfaces"])
+        with pytest.raises(KvorumError, match=r"source-directory|eth9") as raised:
+            client.tasks.wait(client.network.apply(node="n2"))
+        n2.run(["sed", "-i", "/^source-directory/d", "/etc/network/interfaces"])
+        assert "source /etc/network/interfaces.d/*" in f"{raised.value} {raised.value.remedy}"
+
+
 @pytest.mark.soak
 def test_onboot_guests_wait_for_a_late_address():
     with served(1) as one:
