@@ -257,7 +257,8 @@ def _rebased(volume: TrashedVolume, base: str, entry: TrashEntry) -> TrashEntry:
 
 
 async def _reserve_space(driver: Renames, volid: Volid) -> None:
-    """Drop a thick zvol's reservation while it is in the trash, and restore it afterwards."""
+    """Drop a thick zvol's reservation while it is in the trash, and restore it afterwards. Linked clones have none."""
     name = parse_volid(volid)[1]
-    if isinstance(driver, ZfsStorage) and not driver.is_tree(name) and not driver.section.get_bool("sparse"):
+    is_thick = not driver.section.get_bool("sparse") and not driver.parse(name).base
+    if isinstance(driver, ZfsStorage) and not driver.is_tree(name) and is_thick:
         await zfs("set", f"refreservation={'none' if entry_id_of(volid) else 'auto'}", driver.dataset(name))

@@ -9,7 +9,7 @@ from host import guests
 from host.agent_tunnel import site_of
 from host.group import IMAGE, ROOT, SUITE, Group, managed, output
 from host.machine import wait_for
-from support import storage_contract, storage_guests
+from support import storage_contract, storage_guests, trash_guests
 
 
 class ZfsGroup(Group):
@@ -245,3 +245,13 @@ def test_a_vm_migrates_live_between_storage_types(site):
 
 def test_a_container_migrates_between_storage_types(site):
     storage_guests.check_container_migrations(site, [("n2", "thin"), ("n1", "tank")])
+
+
+@pytest.mark.parametrize("storage", ["thin", "tank"])
+def test_a_deleted_vm_comes_back_from_the_trash(site, storage):
+    # A thick zvol gives up its reservation in the trash.
+    site.shell("kvorum storage set tank sparse=0")
+    try:
+        trash_guests.check_trash(site, storage)
+    finally:
+        site.shell("kvorum storage set tank sparse=1")
