@@ -107,3 +107,12 @@ def test_a_vm_that_powers_off_is_still_backed_up(site):
     site.restore(site.archives()[0])
     assert site.checksums(101, "scsi1") == site.checksums(100, "scsi1") and state(site.client, 100) == "stopped"
     assert "guest 100 powered off" in "".join(site.client.tasks.log(upid))
+
+
+@soak
+def test_a_vm_with_io_threads_is_backed_up_to_restic(site):
+    pid = start(site, **THREADS)
+    site.client.storages.add("vault", "restic", {"repository": "/srv/shared/vault", "password": "secret"})
+    site.restore(site.back_up(storage="vault"))
+    assert_alive(site, pid)
+    assert site.checksums(101, "scsi1") == site.checksums(100, "scsi1")
