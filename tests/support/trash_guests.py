@@ -18,9 +18,8 @@ def check_trash(site: Site, storage):
                 assert list(client.volumes.list(storage, content="images", vmid=old)) == []
                 (entry,) = client.trash.list(storage=storage, vmid=old)
                 assert (entry.type, entry.guest_name) == ("vm", "phoenix")
-                site.shell(
-                    f"kvorum volume trash list | grep {entry.id}; kvorum volume trash recover {entry.id} --vmid {new}"
-                )
+                assert entry.id in site.shell("kvorum volume trash list")
+                site.finish(site.shell(f"kvorum volume trash recover {entry.id} --vmid {new} --no-wait").strip())
                 site.finish(client.guests.start(new))
                 site.until(lambda vmid=new: site.beat(vmid)[0] != boot, "the recovered VM to boot")
                 site.finish(client.snapshots.rollback(new, "first"))
