@@ -96,6 +96,7 @@ def test_sizes_render_with_largest_exact_unit() -> None:
 def test_new_volume_spec_differs_from_volume_id() -> None:
     assert parse_new_volume("local:4") == NewVolume("local", 4 * GIB)
     assert parse_new_volume("local:0.5") == NewVolume("local", GIB // 2)
+    assert parse_new_volume(f"local:{MIB / GIB}") == NewVolume("local", MIB)
     assert parse_new_volume("local:512M") == NewVolume("local", 512 * MIB)
     for text in ("local:100/vm-100-disk-0.raw", "none", "local:", "/dev/sda", "local:vm-100-disk-0"):
         assert parse_new_volume(text) is None
