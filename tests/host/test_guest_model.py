@@ -1,0 +1,26 @@
+"""Random operations on guests lose no data on LVM-thin and ZFS. See `support/guest_model.py`."""
+
+import pytest
+
+from kvorum.config.sizes import MIB
+
+from cluster.guest_lab import TEMPLATE
+from host.test_zfs import nodes, site  # noqa: F401 - fixtures
+from support import guest_model
+from support.guest_model import Cluster, Store
+
+
+@pytest.mark.timeout(0)
+@pytest.mark.parametrize("store", [Store("thin"), Store("tank", container_formats=("subvol",))], ids=["lvmthin", "zfs"])
+def test_random_operations(nodes, site, store):  # noqa: F811
+    hosts = {host.name: host for host in nodes}
+    cluster = Cluster(
+        site.client,
+        lambda node, script: hosts[node].run(script),
+        tuple(hosts),
+        (store, store, Store("local", ("raw", "qcow2"))),
+        TEMPLATE,
+        rounding_bytes=4 * MIB,
+        grows_mounted=True,
+    )
+    guest_model.run(cluster, seed=1, steps=30)
