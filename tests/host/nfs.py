@@ -14,5 +14,7 @@ def add_storage(hosts):
     n1, _, n3 = hosts
     n3.run(SERVE)
     if "shared" not in {storage["storage"] for storage in n1.api.storage.get()}:
-        n1.run(f"kvorum storage add shared --type nfs server={n3.address} export=/srv/export content=images")
+        n1.api.storage.post(
+            storage="shared", type="nfs", server=n3.address, export="/srv/export", content="images,rootdir"
+        )
     return "shared"
