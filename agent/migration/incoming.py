@@ -16,6 +16,7 @@ from agent.guests.volume_allocation import content_of
 from agent.host.commands import run
 from agent.hypervisors.driver import Volume
 from agent.hypervisors.kvm.disk_source import disk_type, source_element
+from agent.hypervisors.kvm.domain_disks import avoids_io_uring
 from agent.hypervisors.kvm.elements import element
 from agent.replication.selection import replicated_volumes
 from agent.storage import Storages, images, transfer, trees
@@ -112,9 +113,11 @@ async def allocate_copy(host: OperationContext, storages: Storages, file: GuestF
         return await storages.allocate(*arguments, kind=kind)
 
 
-def disk_xml(volume: Volume) -> str:
-    """Return the parts of a <disk> element that depend on the storage."""
-    driver = element("driver", {"type": str(volume.format)})
+def disk_xml(volume: Volume, setting: str) -> str:
+    """Return the parts of a <disk> element that depend on the storage. `setting` is the disk's config value."""
+    # Unlike native AIO, threads work with whichever cache mode the running disk has.
+    mode = {"io": "threads"} if avoids_io_uring(volume, setting) else {}
+    driver = element("driver", {"type": str(volume.format), **mode})
     return tostring(element("disk", {"type": disk_type(volume.source)}, driver, source_element(volume)), "unicode")
 
 

@@ -471,6 +471,8 @@ def with_volumes(xml: str, disk_xml: Mapping[str, str]) -> str:
         new, driver = _parse(disk_xml[name]), disk.find("driver")
         disk.set("type", new.get("type"))
         driver.set("type", new.find("driver").get("type"))
+        if driver.get("io") == "io_uring":
+            driver.set("io", new.find("driver").get("io", "io_uring"))
         disk.replace(disk.find("source"), new.find("source"))
         etree.strip_elements(disk, "backingStore")
         # The mirror sends preallocated clusters as data, which would fill a thin image.

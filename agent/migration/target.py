@@ -158,7 +158,8 @@ async def _allocate_resources(
         config = migrated_config(file.config, file.kind, _renamed(arrival)).render()
         if guest.is_live:
             active = await activate_guest(replace(file, text=config), storages)
-            disks = {one.key: disk_xml(one) for one in active.volumes if one.volid in arrival.renamed.values()}
+            copies = [one for one in active.volumes if one.volid in arrival.renamed.values()]
+            disks = {one.key: disk_xml(one, active.config[one.key]) for one in copies}
             sizes = {old: await storages.size(Volid(new)) for old, new in arrival.renamed.items()}
             await context.prepare_driver(active)
             connecting = asyncio.ensure_future(_connect_early(context, migration_id, replace(file, text=config)))

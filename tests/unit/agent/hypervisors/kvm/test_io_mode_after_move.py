@@ -8,6 +8,8 @@ from lxml import etree
 from agent.hypervisors.driver import Guest, Volume
 from agent.hypervisors.kvm.domain_xml import KvmHost
 from agent.hypervisors.kvm.driver import KvmDriver
+from agent.migration.incoming import disk_xml
+from agent.migration.libvirt_job import with_volumes
 from agent.storage.sources import BlockSource
 from kvorum.config import GuestConfig
 
@@ -48,3 +50,17 @@ async def test_a_live_move_warns_if_the_disk_keeps_io_uring(caplog, io, options,
     driver.io = io
     await driver.mirror_disks(guest, {"scsi0": volume(storage_type)}, switch=True, progress=print)
     assert ["kvorum vm reboot 100" in message for message in caplog.messages] == [True] * warns
+
+
+@pytest.mark.parametrize(
+    ("io", "options", "storage_type", "after"),
+    [
+        ("io_uring", "", "lvm", "threads"),
+        ("io_uring", "", "lvmthin", "io_uring"),
+        ("io_uring", ",aio=io_uring", "lvm", "io_uring"),
+        ("native", "", "lvm", "native"),
+    ],
+)
+def test_a_live_migration_leaves_io_uring_where_it_can_hang(io, options, storage_type, after):
+    xml = with_volumes(DOMAIN.format(io=io), {"sda": disk_xml(volume(storage_type), f"a:b{options}")})
+    assert etree.fromstring(xml).xpath("//driver/@io") == [after]
