@@ -23,7 +23,9 @@ from agent.guests.volume_allocation import allocate, content_of, make_volumes, p
 from agent.host.pipeline import run_pipeline
 from agent.hypervisors.driver import RunState
 from agent.storage import Storages, images
+from agent.storage.connection import report
 from agent.storage.filesystem import mounted
+from agent.storage.users import VolumeInUse
 from agent.store.edit import load
 from agent.store.ha_resources import STARTED
 from agent.tasks import TaskHandle, UndoStep, warn
@@ -82,7 +84,7 @@ async def restore_guest(
             contents = await archives.inspect(storages, space, spec.archive)
             plan = await review(plan_restore(contents, spec.storage, spec.overrides, old), old)
             for volid in sorted(replaced_volumes(plan, old)) if old else ():
-                await storages.require_unused(volid, "replaced", by=spec.vmid)
+                await _require_unshared(storages, volid, spec.vmid)
             config = await _with_identity(host, plan, spec)
             for warning in (*plan.warnings, *config_problems(kind, config, archives.FILES[kind][0])):
                 handle.warn(str(warning))
@@ -105,6 +107,17 @@ async def restore_guest(
             await convert_disks(host, handle, await host.own(spec.vmid))
         if spec.start:
             await start_now(host, handle, await host.own(spec.vmid))
+
+
+async def _require_unshared(storages: Storages, volid: Volid, vmid: Vmid) -> None:
+    """Raise VolumeInUse if anything but guest `vmid` is known to use a volume."""
+    try:
+        await storages.require_unused(volid, "replaced", by=vmid)
+    except VolumeInUse:
+        raise
+    except KvorumError as error:
+        # The loss of its storage may be the reason for the restore. Freeing the volume checks again.
+        report(f"cannot check the users of {volid}: {error.message}")
 
 
 async def _with_identity(host: OperationContext, plan: RestorePlan, spec: RestoreSpec) -> GuestConfig:
