@@ -6,14 +6,14 @@ import logging
 import re
 import secrets
 import time
-from collections.abc import Awaitable, Callable, Collection, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from kvorum.errors import AlreadyExists, KvorumError, NotFound, QuotaExceeded, Refused
+from kvorum.errors import AlreadyExists, KvorumError, NotFound, QuotaExceeded, Refused, Timeout
 from kvorum.ids import Vmid, Volid, parse_volid
 
 from .connection import connected, report
@@ -42,6 +42,8 @@ log = logging.getLogger(__name__)
 
 # How long a node that has crashed keeps the others away from an entry.
 CLAIM_S = 900
+# A purge renews its claim, and stops well before an unrenewed one expires.
+_RENEW_S, _HOLD_S = 60.0, 600.0
 # ZFS, BTRFS and Ceph release space some time after a deletion.
 _RELEASE_TRIES, _RELEASE_WAIT_S = 10, 2.0
 
@@ -168,14 +170,40 @@ class Trash:
 
     async def purge(self, id_: str, volumes: Sequence[TrashedVolume]) -> None:
         """Delete volumes of an entry permanently. Raises Refused if another task is using the entry."""
-        await self.claim(id_)
-        try:
+        async with self._claimed(id_):
             for volume in volumes:
                 await self.records.change(id_, partial(_purging, volume))
                 await self._storages.free(volume.stored_as)
                 await self.records.change(id_, partial(_without, volume))
+
+    @asynccontextmanager
+    async def _claimed(self, id_: str) -> AsyncIterator[None]:
+        """Keep an entry claimed for the whole block, or cancel the block and raise Timeout.
+
+        Wiping a shared logical volume can take hours. If two nodes did so, the slower one would go on to wipe extents
+        that the other has freed for new disks.
+        """
+        await self.claim(id_)
+        try:
+            async with asyncio.timeout(_HOLD_S) as limit:
+                renewal = asyncio.create_task(self._renew(id_, limit))
+                try:
+                    yield
+                finally:
+                    renewal.cancel()
+        except TimeoutError:
+            raise Timeout(f"cannot keep trash entry {id_} claimed", remedy="check the cluster's quorum") from None
         finally:
             await asyncio.shield(self.release(id_))
+
+    async def _renew(self, id_: str, limit: asyncio.Timeout) -> None:
+        while True:
+            await asyncio.sleep(_RENEW_S)
+            until_s, deadline_s = int(time.time()) + CLAIM_S, asyncio.get_running_loop().time() + _HOLD_S
+            with suppress(KvorumError):
+                await self.records.change(id_, partial(replace, busy_until_s=until_s))
+                if not limit.expired():
+                    limit.reschedule(deadline_s)
 
     async def purge_clones(self, base: Volid) -> None:
         """Purge the linked clones of a base volume that is about to be deleted permanently."""

@@ -117,7 +117,10 @@ def select_for_purge(items: Sequence[Item], now_s: float, missing_bytes: int) ->
     """Return the expired volumes, and then the oldest others until `missing_bytes` are made up for."""
     idle = [(entry, volume) for entry, volume in items if entry.busy_until_s <= now_s]
     chosen = [(entry, volume) for entry, volume in idle if volume.is_purging or volume.expires_s <= now_s]
-    missing_bytes -= sum(volume.used_bytes for _, volume in chosen)
+    # A deletion in progress will free its space. One that has failed before may fail again.
+    coming = [volume for entry, volume in items if volume.is_purging and entry.busy_until_s > now_s]
+    coming += [volume for _, volume in chosen if not volume.is_purging]
+    missing_bytes -= sum(volume.used_bytes for volume in coming)
     for entry, volume in idle:
         if missing_bytes > 0 and not volume.is_purging and volume.expires_s > now_s:
             chosen.append((entry, volume))
