@@ -123,10 +123,10 @@ async def resize_disk(
 async def _require_sole_user(host: OperationContext, file: GuestFile, key: str, volid: Volid) -> None:
     """Raise Refused if the volume may be open other than as `key`, since only that user learns of the new size."""
     storages = await host.storages()
-    await storages.require_unused(volid, "resized", by=file.vmid)
-    if (await host.observe(file)).state is not RunState.stopped:
+    await storages.require_resizable(volid, by=file.vmid)
+    if storages.format(volid) != "subvol" and (await host.observe(file)).state is not RunState.stopped:
         for other in (await storages.users(volid)).guests:
-            if not other.section and other.key != key and not other.key.startswith("unused"):
+            if other.is_attached and other.key != key:
                 raise Refused(f"{volid} is also attached as {other.key}", remedy=f"stop guest {file.vmid} first")
 
 

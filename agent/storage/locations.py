@@ -45,13 +45,13 @@ class Location:
     def _resolve(self, path: Path, *, is_own: bool = False) -> PurePosixPath:
         """Return a path's file system and its position there, which no symlink or bind mount changes.
 
-        Network mounts other than the volume's are not entered, because their server may be down.
+        Network, FUSE and automatic mounts other than the volume's are not entered, because their server may be down.
         """
         current, rest, links = Path("/"), list(path.parts[1:]), 0
         while rest:
             part, mount = rest.pop(0), self._mount(current)
             current = current.parent if part == ".." else current / part
-            is_remote = mount.type in mounts.NETWORK_TYPES
+            is_remote = mount.type in mounts.NETWORK_TYPES or mount.type.partition(".")[0] in ("fuse", "autofs")
             if is_remote and is_own:
                 self._own = mount.target
             if links < _LINKS_MAX and current not in self._mounts and (not is_remote or mount.target == self._own):

@@ -288,6 +288,14 @@ class Storages(Catalog):
                 raise AlreadyExists(f"volume {new} already exists", remedy="try again")
             await driver.rename(parse_volid(volid)[1], volume.name)
 
+    async def require_resizable(self, volid: Volid, *, by: Vmid | None = None) -> None:
+        """Raise VolumeInUse if growing a volume could harm anything but guest `by`."""
+        users = await self.users(volid, by=by)
+        # A dataset grows by its quota, which is safe for all who have it mounted.
+        guests = () if self.format(volid) == ImageFormat.subvol else users.guests
+        if users := replace(users, guests=tuple(one for one in guests if one.is_attached)):
+            raise VolumeInUse(volid, "resized", users)
+
     async def resize(self, volid: Volid, size_bytes: int, *, in_use: bool = False, by: Vmid | None = None) -> int:
         """Grow a volume and return its new size, which the storage may round up. Raises Refused if it would shrink.
 
@@ -299,7 +307,7 @@ class Storages(Catalog):
             raise Refused(f"{volid} is a base volume and cannot change", remedy="resize a clone instead")
         if size_bytes < before:
             raise Refused(f"{volid} is {before} bytes and cannot shrink", remedy="specify a larger size")
-        await self.require_unused(volid, "resized", by=by)
+        await self.require_resizable(volid, by=by)
         if size_bytes > before:
             await self._with_space(driver, size_bytes - before, partial(driver.resize, name, size_bytes, in_use=in_use))
         return max(size_bytes, await self.size(volid))

@@ -22,6 +22,11 @@ class Reference:
     # The snapshot's name or `PENDING`; empty for the current settings.
     section: str = ""
 
+    @property
+    def is_attached(self) -> bool:
+        """Return whether the guest opens the volume when it runs."""
+        return not self.section and not self.key.startswith("unused")
+
     def __str__(self) -> str:
         where = f" in [{self.section}]" if self.section else ""
         return f"{self.vmid} ({self.key or 'unreadable config'}{where})"
