@@ -41,6 +41,7 @@ from agent.storage.options import (
 )
 from agent.storage.removal import remove, rename
 from agent.storage.sources import DirectorySource, FileSource, Source
+from agent.storage.trash_records import entry_id_of
 from kvorum.errors import (
     AlreadyExists,
     InvalidInput,
@@ -86,7 +87,7 @@ class DirectoryStorage(FileStorage, Snapshots, Clones, Renames):
 
     def _grant_to_qemu(self, name: str, *, local: bool) -> None:
         """Let QEMU reach an image and its backing files."""
-        if local and permissions.is_reserved_for_containers(self._root / self.parse(name).path.parent):
+        if local and _is_used_by_container(self._root / self.parse(name).path.parent):
             return
         top, owner, path = self._root / "images", qemu_user.ids(), self.path(name)
         permissions.admit_all(top)
@@ -388,6 +389,13 @@ class DirectoryStorage(FileStorage, Snapshots, Clones, Renames):
             if volume != own and any(below.resolve() in wanted for below in chains.backing_files(image)):
                 found.add(f"{volume.parent.name}/{volume.name}")
         return sorted(found)
+
+
+def _is_used_by_container(directory: Path) -> bool:
+    """Return whether a container may need to search a directory. Its ID may go to a VM once it is in the trash."""
+    return permissions.is_reserved_for_containers(directory) and not all(
+        entry_id_of(str(one)) for one in directory.glob("[!.]*.subvol")
+    )
 
 
 def _volume_file(file: str) -> str:

@@ -64,3 +64,10 @@ async def test_a_vm_starts_beside_the_leftovers_of_a_container(storages):
     await storages.allocate("local", 101, 0, kind="rootdir")
     source = await storages.activate(await storages.allocate("local", 101, MIB, "raw"))
     assert reaches(qemu_user.ids(), source.path) and not reaches(LOCAL_USER, source.path)
+
+
+async def test_a_vm_reaches_its_efi_disk_beside_a_container_in_the_trash(storages):
+    volid = await storages.allocate("local", 101, 0, kind="rootdir")
+    await storages.driver("local").rename(volid.partition(":")[2], "101/subvol-101-trash-1f2e3d4c-0.subvol")
+    source = await storages.activate(await storages.allocate("local", 101, MIB, "raw"), local=True)
+    assert reaches(qemu_user.ids(), source.path) and not reaches(LOCAL_USER, source.path)
