@@ -210,7 +210,8 @@ async def test_a_base_below_a_chain_is_protected_and_stays_its_base(files, tmp_p
         with pytest.raises(Refused):
             await storages.free(base)
         await storages.delete_snapshot(files.volid, snapshot)
-    assert await storages.clones_of(base) == ["san:900/base-900-disk-0.raw/100/vm-100-disk-0.qcow2"]
+    clones = await storages.driver("san").clones_of("900/base-900-disk-0.raw")
+    assert clones == ["900/base-900-disk-0.raw/100/vm-100-disk-0.qcow2"]
     await assert_content(files, {"": model[""]}, tmp_path)
 
 
