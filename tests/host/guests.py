@@ -66,6 +66,11 @@ def assert_confined(host, vmid):
     assert int(host.run(f"grep CapEff {process}/status").split()[1], 16) == 0
 
 
+def has_process(host, vmid):
+    """Return whether the VM's QEMU runs on a host. The agent and libvirt also start QEMU to probe it."""
+    return bool(host.run(f"pgrep -f '[g]uest=kvorum-{vmid},' || test $? = 1"))
+
+
 def assert_uses_kvm(host, vmid):
     process = f"/proc/$(cat /run/libvirt/qemu/kvorum-{vmid}.pid)"
     assert "-accel kvm" in host.run(f"tr '\\0' ' ' <{process}/cmdline")

@@ -80,7 +80,7 @@ def test_power_cut_fails_the_vm_over(hosts, shared):
             n2.power_on()
             n2.wait_until_booted()
             wait_for(lambda: n2.api.cluster.status.get()[0]["quorate"], "n2 to rejoin")
-        assert n2.attempt("pgrep qemu-system").stdout == ""
+        assert not guests.has_process(n2, 122)
         stamps = [line.split() for line in n3.run("systemctl stop stamps; cat /run/stamps").splitlines()]
         assert [name for name, _ in itertools.groupby(stamp[2] for stamp in stamps)] == [boot, again]
         (start,) = n1.node.tasks.get(vmid=122, typefilter="qmstart", since=since)

@@ -107,7 +107,7 @@ def test_live_migration_keeps_memory(guest):
     source.finish(guest.api.migrate.post(target=target.name, online=1))
     guests.assert_uses_kvm(target, VMID)
     guests.assert_confined(target, VMID)
-    assert source.attempt("pgrep qemu-system").stdout == ""
+    assert not guests.has_process(source, VMID)
     guest.assert_memory_is_intact(identity)
 
 
@@ -120,7 +120,7 @@ def test_guest_restarts_on_the_other_host_after_a_power_cut(guest):
     boot = guest.run("echo acknowledged >written; sync; cat /proc/sys/kernel/random/boot_id")
     n2.cut_power()
     try:
-        wait_for(lambda: n1.attempt("pgrep qemu-system").stdout, "the restart on n1")
+        wait_for(lambda: guests.has_process(n1, VMID), "the restart on n1")
         guest.wait_for_login()
         assert guest.host is n1
         guests.assert_uses_kvm(n1, VMID)
@@ -130,5 +130,5 @@ def test_guest_restarts_on_the_other_host_after_a_power_cut(guest):
         n2.power_on()
         n2.wait_until_booted()
     wait_for(lambda: n2.api.cluster.status.get()[0]["quorate"], "n2 to rejoin")
-    assert n2.attempt("pgrep qemu-system").stdout == ""
+    assert not guests.has_process(n2, VMID)
     guests.delete(n1, VMID)
