@@ -17,6 +17,8 @@ _PACKAGES = ("agent", "clusterfs", "gateway", "ha", "kvorum")
 
 def keep_importable() -> None:
     """Open the import directories that other users cannot reach, and import through the open descriptors from now on."""
+    # An empty entry stands for the working directory.
+    sys.path[:] = (path or str(Path.cwd()) for path in sys.path)
     directories = [*sys.path, *(path for name in _PACKAGES for path in import_module(name).__path__)]
     aliases = {
         path: f"/proc/self/fd/{os.open(path, os.O_PATH | os.O_DIRECTORY)}"

@@ -7,10 +7,9 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
 PROGRAM = """
-import json, os, sys
+import json, sys
 # The editable installation would supply the modules from their public place.
 sys.meta_path[:] = [finder for finder in sys.meta_path if "editable" not in finder.__module__]
-sys.path[0] = os.getcwd()
 import gateway
 from gateway import main, rpc_operation
 main.drop_privileges("nobody")
