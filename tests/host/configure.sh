@@ -17,6 +17,8 @@ systemctl -q enable systemd-networkd
 rm -f /etc/systemd/system/network-online.target.wants/systemd-networkd-wait-online.service
 
 if [ "$3" = dhcp ]; then
+    # packaging/image covers this file with the build machine's.
+    umount /etc/hosts
     echo "127.0.1.1 n$1" >>/etc/hosts
     cat >/etc/network/interfaces <<INTERFACES
 source /etc/network/interfaces.d/*
