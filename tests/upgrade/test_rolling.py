@@ -101,7 +101,11 @@ def test_guests_and_data_survive_a_rolling_upgrade(release):
                 assert client.access.login("alice@pve", PASSWORD).ticket
                 assert list(client.history.changes("notes.txt", with_content=True)) == history
 
-        assert sorted(released_fields - cli_fields(n1, release, "kvorum")) == []
+        with client_of(n1) as client:
+            # `node show n1` lists the VM's fields only while the VM is there.
+            client.tasks.wait(client.guests.migrate(100, "n1"))
+            assert sorted(released_fields - cli_fields(n1, release, "kvorum")) == []
+            client.tasks.wait(client.guests.migrate(100, "n2"))
         old_client = "import kvorum, sys; print(*(g.vmid for g in kvorum.connect(sys.argv[1]).guests.list().guests))"
         assert release.run(old_client, f"unix:{n2.path(AGENT_SOCKET)}") == "100 101 102\n"
         with client_of(n2) as client:
