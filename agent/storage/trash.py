@@ -88,7 +88,18 @@ class Trash:
             await self._move(volid, volume.stored_as)
         finally:
             await asyncio.shield(self.release(id_))
+        with suppress(KvorumError):
+            if await self._missing_bytes(options.id) > 0:
+                reason = f"storage {options.id} is nearly full, so it may be purged at any time"
+                report(f"moved {volid} to the trash as entry {id_}, but {reason}")
+                return
         report(f"moved {volid} to the trash for {options.trash_days} day(s), as entry {id_}")
+
+    async def _missing_bytes(self, storage: str) -> int:
+        """Return by how much the storage's free space falls short of the reserve."""
+        status = await self._storages.status(storage)
+        missing = int(RESERVE * (status.used_bytes + status.free_bytes)) - status.free_bytes
+        return max(missing, 1) if status.is_metadata_short else missing
 
     async def _stored_name(self, entry: TrashEntry, volid: Volid) -> Volid:
         for one in entry.recoverable:
@@ -212,10 +223,7 @@ class Trash:
 
     async def sweep(self, storage: str, items: Sequence[Item], now_s: float) -> bool:
         """Purge expired volumes, and the oldest ones while space is short. Returns whether there were any."""
-        status = await self._storages.status(storage)
-        missing = int(RESERVE * (status.used_bytes + status.free_bytes)) - status.free_bytes
-        missing = max(missing, 1) if status.is_metadata_short else missing
-        chosen = select_for_purge(items, now_s, missing)
+        chosen = select_for_purge(items, now_s, await self._missing_bytes(storage))
         await self._purge_all(chosen, now_s)
         return bool(chosen)
 

@@ -365,3 +365,10 @@ def test_trash_days_is_checked():
         assert refusal.value.field == "trash-days"
     with pytest.raises(Unsupported):
         make_section("a", "iscsi", {"portal": "nas", "target": "iqn.a", "trash-days": "2"})
+
+
+async def test_the_log_promises_no_days_on_a_full_storage(node):
+    await node.vm_with_snapshot()
+    node.free_bytes = SIZE
+    lines = [line for line in await node.run(delete_guest, 100) if line.startswith(f"moved {DISK}")]
+    assert "day(s)" not in lines[0] and "storage local is nearly full" in lines[0]
