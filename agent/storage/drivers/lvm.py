@@ -9,7 +9,7 @@ import json
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 
-from agent.host.commands import run
+from agent.host.commands import run, run_long
 from agent.storage.driver import Renames, Status, StorageDriver, VolumeInfo
 from agent.storage.naming import owner_of_name
 from agent.storage.sources import BlockSource
@@ -162,7 +162,9 @@ class LvmStorage(PoolStorage, Renames):
             if is_open(rows[own_name(name)]):
                 raise Refused(f"{self.volid(name)} is in use", remedy="stop its guest first")
             await self._activate(rows[own_name(name)])
-            await run(["blkdiscard", "--force", "--zeroout", self.locate(name).path], timeout_s=BULK_TIMEOUT_S)
+            # It must end with the agent, or it could zero extents that another node has reused. Steps let it be killed.
+            zero = ["blkdiscard", "--force", "--zeroout", "--step=32M"]
+            await run_long([*zero, self.locate(name).path], stall_s=BULK_TIMEOUT_S)
         await self._change("lvremove", "-f", self._lv(name))
 
     async def status(self) -> Status:

@@ -267,3 +267,9 @@ async def test_an_image_on_lvm_cannot_name_a_host_file(group, tmp_path, option):
     sh("qemu-img", "create", "-f", "qcow2", "-o", option.format(tmp_path / "host"), group.new(group.name(""), MIB), MIB)
     with pytest.raises(Refused, match="not one of its snapshots"):
         await group.storages.activate(group.volid)
+
+
+async def test_saferemove_zeroes_a_logical_volume(group):
+    group.new("vm-100-disk-1", 70 * MIB)
+    await Storages.parse("lvm: san\n\tvgname san\n\tsaferemove 1\n").free("san:vm-100-disk-1")
+    assert not group.names() and (group.root / "vm-100-disk-1").read_bytes() == bytes(71 * MIB)
