@@ -26,7 +26,7 @@ from kvorum.config.snapshots import require_complete, saved_settings
 from kvorum.errors import InvalidInput, NotFound, Refused
 from kvorum.ids import Vmid, Volid, parse_volid
 
-from .context import OperationContext, resolve
+from .context import OperationContext, resolve_data
 from .datacenter import load_defaults
 from .defaults import with_new_identity
 from .disk_config import Disk, is_common_content, size_of, used_disks
@@ -187,7 +187,7 @@ class _Copy:
         """Copy disks as of one point in time, and return the new volumes by key."""
         if self.spec.snapshot or (await self.host.observe(self.file)).state is RunState.stopped:
             return await self._copy(disks)
-        guest, driver = resolve(self.file, self.storages), self.host.drivers[self.file.kind]
+        guest, driver = resolve_data(self.file, self.storages), self.host.drivers[self.file.kind]
         if not isinstance(driver, BlockJobs):
             self.handle.log(f"guest {self.file.vmid} is paused while its disks are copied")
             async with paused(self.host, self.handle, self.file, guest):

@@ -178,6 +178,13 @@ def resolve(file: GuestFile, storages: Storages) -> Guest:
     return Guest(file.vmid, file.config, volumes, file.node, file.generation)
 
 
+def resolve_data(file: GuestFile, storages: Storages) -> Guest:
+    """Resolve a config's volumes except CD drives, whose storages may be unavailable while the guest runs."""
+    disks = (disk for disk in used_disks(file.config, file.kind) if not disk.is_cdrom)
+    volumes = tuple(resolve_disk(disk, file.kind, storages) for disk in disks)
+    return Guest(file.vmid, file.config, volumes, file.node, file.generation)
+
+
 def resolve_disk(disk: Disk, kind: GuestKind, storages: Storages) -> Volume:
     """Resolve a disk entry to its source. Common content such as ISO images is read-only.
 

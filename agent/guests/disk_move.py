@@ -19,7 +19,7 @@ from kvorum.config.sizes import render_size
 from kvorum.errors import Refused
 from kvorum.ids import Vmid, Volid, parse_volid
 
-from .context import OperationContext, needs_path, resolve
+from .context import OperationContext, needs_path, resolve_data
 from .disk_config import parse_disk, size_of
 from .disk_operations import block_jobs, find_disk, grow_for_mirror, is_in_use
 from .inventory import GuestFile
@@ -122,7 +122,7 @@ async def _mirror(
     targets = {key: await activate_disk(parse_disk(key, disk.at(new).render(format=None)), file.kind, storages)}
     handle.progress(0.0, f"mirror {old} to {new}")
     await block_jobs(context, file).mirror_disks(
-        resolve(file, storages), targets, switch=True, progress=handle.progress, bytes_per_s=bytes_per_s
+        resolve_data(file, storages), targets, switch=True, progress=handle.progress, bytes_per_s=bytes_per_s
     )
 
 
@@ -139,7 +139,7 @@ async def settle_move(context: OperationContext, arguments: Mapping[str, str]) -
     driver, size = block_jobs(context, file), await storages.size(new)
     await driver.abort_block_jobs(file.vmid)
     target = await activate_disk(parse_disk(key, disk.at(new).render(format=None)), file.kind, storages)
-    if await driver.uses_volume(resolve(file, storages), target):
+    if await driver.uses_volume(resolve_data(file, storages), target):
         await irreversibly(context.change(file, lambda config: _switched(config, key, new, size), reason=f"move {key}"))
     else:
         await context.change(file, lambda config: without_unused(config, new), reason=f"abort moving {key}")

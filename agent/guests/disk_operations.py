@@ -22,7 +22,7 @@ from kvorum.errors import (
 )
 from kvorum.ids import Vmid, Volid
 
-from .context import OperationContext, resolve
+from .context import OperationContext, resolve_data
 from .disk_config import Disk, is_common_content, is_disk_key, is_owned, parse_disk
 from .inventory import GuestFile, GuestKind
 from .volume_allocation import ALIGNMENT_BYTES
@@ -154,7 +154,7 @@ async def grow(context: OperationContext, handle: TaskHandle, file: GuestFile, k
         await context.require_stopped(file, f"resized, because it has opened {key} read-only")
     size_bytes = await storages.resize(volid, size_bytes, in_use=in_use, by=file.vmid)
     if in_use:
-        await block_jobs(context, file).grow_disk(resolve(file, storages), key, size_bytes)
+        await block_jobs(context, file).grow_disk(resolve_data(file, storages), key, size_bytes)
     return size_bytes
 
 

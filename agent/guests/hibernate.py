@@ -12,7 +12,7 @@ from agent.tasks.queue import TASK_QUEUE_TIMEOUT_S
 from kvorum.errors import InvalidInput, NotFound, Refused, Unsupported
 from kvorum.ids import Vmid, parse_vmid, parse_volid
 
-from .context import OperationContext, Storages, resolve
+from .context import OperationContext, Storages, resolve_data
 from .inventory import GuestFile, GuestKind
 from .vm_start import SUSPENDED
 from .volume_activation import deactivate_guest
@@ -23,7 +23,9 @@ SETTLE_HIBERNATION = "settle-hibernation"
 
 def state_storage(file: GuestFile, storages: Storages) -> str:
     """Return the storage for a VM's memory if the caller names none: `vmstatestorage`, or that of its first disk."""
-    disks = (parse_volid(one.volid)[0] for one in resolve(file, storages).volumes if one.volid and not one.read_only)
+    disks = (
+        parse_volid(one.volid)[0] for one in resolve_data(file, storages).volumes if one.volid and not one.read_only
+    )
     if storage := file.config.get("vmstatestorage") or next(disks, ""):
         return storage
     raise InvalidInput(
@@ -45,7 +47,7 @@ async def hibernate(context: OperationContext, handle: TaskHandle, vmid: Vmid, s
             raise Refused(f"guest {vmid} is not running")
         if await context.is_ha_managed(file):
             raise Refused(f"HA would restart {file.sid} immediately", remedy="set its HA state to ignored first")
-        guest = resolve(file, storages)
+        guest = resolve_data(file, storages)
         storage = storage or state_storage(file, storages)
         name = storages.volume_name(storage, vmid, f"state-suspend-{secrets.token_hex(4)}", "raw")
         size = driver.memory_state_bytes(guest)

@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack, aclosing, suppress
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from agent.guests.context import resolve
+from agent.guests.context import resolve_data
 from agent.guests.disk_config import Disk
 from agent.guests.inventory import GuestFile
 from agent.guests.quiesce import frozen, paused
@@ -87,7 +87,7 @@ class Run:
             if self.is_final:
                 await asyncio.gather(*(volume.flush() for volume in self._volumes.values()))
             else:
-                guest = resolve(file, storages)
+                guest = resolve_data(file, storages)
                 await stack.enter_async_context(frozen(host, self.handle, file, guest))
                 if len(by_pool(self._volumes.values())) > 1:
                     await stack.enter_async_context(paused(host, self.handle, file, guest))

@@ -4,7 +4,7 @@ import time
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 
-from agent.guests.context import OperationContext, resolve
+from agent.guests.context import OperationContext, resolve_data
 from agent.guests.disk_config import parse_disk, used_disks
 from agent.guests.inventory import GuestFile, GuestKind
 from agent.guests.quiesce import frozen, paused
@@ -86,7 +86,7 @@ async def _reserve_space(
         await require_space(storages, volumes, {})
         return None
     assert isinstance(driver, LiveSnapshots)
-    storage, size = ram_storage(file, storages), driver.memory_state_bytes(resolve(file, storages))
+    storage, size = ram_storage(file, storages), driver.memory_state_bytes(resolve_data(file, storages))
     await require_space(storages, volumes, {storage: size})
     name = storages.volume_name(storage, file.vmid, f"state-{spec.name}", "raw")
     return await allocate(
@@ -98,7 +98,7 @@ async def _capture(
     context: OperationContext, handle: TaskHandle, file: GuestFile, name: str, ram: Volid | None
 ) -> None:
     storages, driver = await context.storages(), context.drivers[file.kind]
-    guest, volumes = resolve(file, storages), snapshot_volumes(file.config, file.kind)
+    guest, volumes = resolve_data(file, storages), snapshot_volumes(file.config, file.kind)
     is_live = (await context.observe(file)).state is not RunState.stopped
     open_images = [key for key, volid in volumes.items() if is_live and storages.snapshot_method(volid) == "internal"]
     async with AsyncExitStack() as stack:

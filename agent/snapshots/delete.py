@@ -1,6 +1,6 @@
 """Deletion of any snapshot in a guest's tree."""
 
-from agent.guests.context import OperationContext, resolve
+from agent.guests.context import OperationContext, resolve_data
 from agent.guests.disk_config import is_owned
 from agent.guests.inventory import GuestFile
 from agent.guests.pending import free_dropped_drives
@@ -82,6 +82,6 @@ async def _delete_from_disk(context: OperationContext, file: GuestFile, volid: V
     is_internal = storages.snapshot_method(volid) == "internal"
     if key is not None and is_internal and (await context.observe(file)).state is not RunState.stopped:
         assert isinstance(driver, LiveSnapshots)
-        await driver.delete_disk_snapshot(resolve(file, storages), key, name)
+        await driver.delete_disk_snapshot(resolve_data(file, storages), key, name)
     else:
         await storages.delete_snapshot(volid, name)

@@ -333,3 +333,14 @@ async def test_a_refused_reassign_changes_nothing(world: World, source, target, 
     with pytest.raises(KvorumError, match=message):
         await reassign_disk(host, FakeHandle(), VM, ReassignSpec(*spec))
     assert (world.text(VM), world.store.text(OTHER)) == (before, f"memory: 16\n{target}")
+
+
+async def test_a_running_vms_disk_changes_without_the_storage_of_its_iso(world):
+    host, handle = await world.make(), FakeHandle()
+    world.store._put(
+        "nodes/n1/qemu-server/100.conf", world.text(VM).replace("none,", "gone:iso/a.iso,").encode(), placed=True
+    )
+    world.driver.states[VM] = RunState.running
+    await resize_disk(host, handle, VM, "scsi0", size_bytes=5 * MIB)
+    await move_disk(host, handle, VM, "scsi0", storage="fast")
+    assert world.driver.asked == [(VM, "scsi0", 5 * MIB)] and "scsi0: fast:" in world.text(VM)

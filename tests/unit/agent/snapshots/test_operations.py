@@ -122,3 +122,13 @@ async def test_a_due_schedule_takes_one_snapshot_and_prunes(tmp_path):
     (section,) = node.config().sections
     await maintenance.check(int(section["snaptime"]))
     assert (section.name[:5], len(tasks.newest_first())) == ("auto-", 1)
+
+
+async def test_snapshots_do_not_need_the_storage_of_an_iso(tmp_path):
+    node, path = GuestNode(tmp_path), "nodes/n1/qemu-server/100.conf"
+    node.store._put(path, f"{node.store.text(path)}ide3: gone:iso/a.iso,media=cdrom\n".encode(), placed=True)
+    node.driver.states[100] = RunState.running
+    await node.run(create_snapshot, 100, SnapshotSpec("one", with_ram=True))
+    assert [one.name for one in node.config().sections] == ["one"]
+    await node.run(delete_snapshot, 100, "one")
+    assert not node.config().sections
