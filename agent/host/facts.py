@@ -1,10 +1,14 @@
-"""Reads the host's current time zone, DNS resolvers and network interfaces."""
+"""Reads the host's time zone, DNS resolvers and network interfaces, and sets the time zone."""
 
 import re
+import time
+import zoneinfo
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+
+from kvorum.errors import InvalidInput
 
 LOCALTIME = Path("/etc/localtime")
 TIMEZONE = Path("/etc/timezone")
@@ -39,12 +43,35 @@ class Interface:
 def timezone(localtime: Path = LOCALTIME, named: Path = TIMEZONE) -> str:
     """Return the host's time zone, such as `Europe/Vienna`, or UTC if none is set."""
     try:
-        target = str(localtime.resolve())
-        if _ZONES in target:
-            return target.partition(_ZONES)[2]
+        # Many zone files are links themselves, and the chosen name must read back unchanged.
+        for target in (localtime.readlink() if localtime.is_symlink() else "", localtime.resolve()):
+            if _ZONES in str(target):
+                return str(target).partition(_ZONES)[2]
         return named.read_text().strip() or "UTC"
     except OSError:
         return "UTC"
+
+
+def set_timezone(zone: str, localtime: Path = LOCALTIME, named: Path = TIMEZONE) -> None:
+    """Set the host's time zone, and apply it to this process. Raises InvalidInput or OSError.
+
+    systemd and cron notice the new link themselves.
+    """
+    target = Path(f"/usr/share{_ZONES}{zone}")
+    # Debian's `localtime` zone is a link back to /etc/localtime.
+    if zone == "localtime" or zone not in zoneinfo.available_timezones() or not target.is_file():
+        raise InvalidInput(
+            f"unknown time zone {zone[:64]!r}",
+            field="timezone",
+            remedy="use a name from 'timedatectl list-timezones', such as Europe/Vienna or UTC",
+        )
+    link = localtime.with_name(f".{localtime.name}.new")
+    link.unlink(missing_ok=True)
+    link.symlink_to(target)
+    link.replace(localtime)
+    if named.exists():
+        named.write_text(f"{zone}\n")
+    time.tzset()
 
 
 def parse_resolv_conf(text: str) -> tuple[list[str], str]:

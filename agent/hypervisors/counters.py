@@ -19,7 +19,7 @@ _V2_FIELD = re.compile(r"\b([rw])bytes=([0-9]+)\b")
 
 @dataclass(frozen=True, slots=True)
 class UsageCounters:
-    """A guest's usage counters; None means unavailable. `cpu_s` and `memory_bytes` are set for containers only."""
+    """A guest's usage counters; None means unavailable. `cpu_s` and later fields are set for containers only."""
 
     received_bytes: int | None = None
     sent_bytes: int | None = None
@@ -27,6 +27,8 @@ class UsageCounters:
     written_bytes: int | None = None
     cpu_s: float | None = None
     memory_bytes: int | None = None
+    root_bytes: int | None = None
+    root_used_bytes: int | None = None
 
 
 UNKNOWN = UsageCounters()

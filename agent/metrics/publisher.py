@@ -248,6 +248,8 @@ class Meter:
             sent_bytes=traffic.sent_bytes,
             read_bytes=traffic.read_bytes,
             written_bytes=traffic.written_bytes,
+            root_bytes=traffic.root_bytes,
+            root_used_bytes=traffic.root_used_bytes,
             cpu_pressure=rrd_records.parse_pressure(pressures.get("cpu", "")),
             io_pressure=rrd_records.parse_pressure(pressures.get("io", "")),
             memory_pressure=rrd_records.parse_pressure(pressures.get("memory", "")),

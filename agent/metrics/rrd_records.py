@@ -68,6 +68,8 @@ class GuestLoad:
     sent_bytes: int | None = None
     read_bytes: int | None = None
     written_bytes: int | None = None
+    root_bytes: int | None = None
+    root_used_bytes: int | None = None
     cpu_pressure: Pressure = field(default_factory=Pressure)
     io_pressure: Pressure = field(default_factory=Pressure)
     memory_pressure: Pressure = field(default_factory=Pressure)
@@ -102,14 +104,13 @@ def node_record(load: NodeLoad, *, now_s: int) -> str:
 
 def guest_record(load: GuestLoad, *, now_s: int) -> str:
     live = (load.uptime_s, re.sub(r"[:\s]", "_", load.name), load.status, int(load.is_template))
-    # Disk usage is not measured.
     archived = (
         load.cpus,
         load.cpu,
         load.memory_bytes,
         load.memory_host_bytes,
-        None,
-        None,
+        load.root_bytes,
+        load.root_used_bytes,
         load.received_bytes,
         load.sent_bytes,
         load.read_bytes,

@@ -4,6 +4,7 @@
 
 import asyncio
 import logging
+import os
 import time
 from dataclasses import asdict
 from functools import partial
@@ -14,10 +15,11 @@ from agent.access.caller import current_caller
 from agent.context import AgentContext
 from agent.doctor.report import diagnose
 from agent.guests import bulk_power
-from agent.host import facts
+from agent.host import facts, hardware
 from agent.host.commands import run
 from agent.hypervisors.counters import CounterSource
 from agent.membership import node_certificate
+from kvorum import __version__
 from kvorum.config import startup
 from kvorum.errors import CommandFailed, KvorumError, Unsupported
 from kvorum.ids import node_resource, parse_node_resource
@@ -48,6 +50,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         self._systemd = systemd
         self._context = context
         self._diagnosing = asyncio.Lock()
+        self._setting_zone = asyncio.Lock()
         self._runtime = runtime
         self._forwarding = Forwarding(context)
 
@@ -56,8 +59,25 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             answer: pb.GetNodeTimeResponse = await self._forwarding.call(node, Stub, "GetNodeTime", request)
             return answer
         now = int(time.time())
+        # Follows a change made with timedatectl.
+        time.tzset()
         zone = await asyncio.to_thread(facts.timezone)
         return pb.GetNodeTimeResponse(time=now, timezone=zone, utc_offset_seconds=time.localtime(now).tm_gmtoff)
+
+    async def SetNodeTimeZone(self, request: pb.SetNodeTimeZoneRequest, context: Any) -> Any:
+        if node := self._forwarding.elsewhere(request.node):
+            return await self._forwarding.call(node, Stub, "SetNodeTimeZone", request)
+        try:
+            async with self._setting_zone:
+                await asyncio.to_thread(facts.set_timezone, request.timezone)
+        except OSError as error:
+            raise CommandFailed(f"cannot set the time zone: {error}") from error
+        return pb.SetNodeTimeZoneResponse()
+
+    async def GetNodeFacts(self, request: pb.GetNodeFactsRequest, context: Any) -> Any:
+        if node := self._forwarding.elsewhere(request.node):
+            return await self._forwarding.call(node, Stub, "GetNodeFacts", request)
+        return await asyncio.to_thread(_facts)
 
     async def GetNodeDns(self, request: pb.GetNodeDnsRequest, context: Any) -> pb.GetNodeDnsResponse:
         if node := self._forwarding.elsewhere(request.node):
@@ -160,6 +180,20 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         # This only starts the shutdown. kvorum-ha then has its unit's stop timeout to handle the guests.
         await run(["systemctl", "--no-block", verb], timeout_s=SYSTEMCTL_TIMEOUT_S)
         return pb.ShutdownNodeResponse()
+
+
+def _facts() -> pb.GetNodeFactsResponse:
+    kernel = os.uname()
+    return pb.GetNodeFactsResponse(
+        version=__version__,
+        kernel=pb.KernelFacts(
+            sysname=kernel.sysname, release=kernel.release, version=kernel.version, machine=kernel.machine
+        ),
+        cpu=pb.CpuFacts(**asdict(hardware.parse_cpuinfo(hardware.CPUINFO.read_text()))),
+        efi=hardware.EFI.is_dir(),
+        secure_boot=hardware.has_secure_boot(),
+        ksm_shared_bytes=hardware.ksm_shared_bytes(),
+    )
 
 
 def _message(one: facts.Interface) -> pb.NetworkInterface:

@@ -44,7 +44,7 @@ Records = Mapping[str, list[str]]
 
 @dataclass(frozen=True, slots=True)
 class StoreSnapshot:
-    """A snapshot of the store data for the overview. `ha_states` is keyed by sid and `pools` by guest ID."""
+    """A snapshot of the store data for the overview. `ha_states` is keyed by sid or `nodes/NAME`, and `pools` by guest ID."""
 
     guests: Sequence[ListedGuest] = ()
     storages: Sequence[ListedStorage] = ()
@@ -85,7 +85,7 @@ class OverviewService(overview_pb2_grpc.OverviewServiceServicer):
         return pb.ListResourcesResponse(
             cluster_name=identity.cluster_name,
             quorate=view.is_quorate,
-            nodes=[node_message(node, loads) for node in nodes],
+            nodes=[node_message(node, loads, stored.ha_states.get(node.name, "")) for node in nodes],
             guests=[guest for guest in guests if guest.node == wanted] if wanted else guests,
             storages=[
                 storage_message(storage, node.name.removeprefix("nodes/"), loads)
@@ -142,10 +142,11 @@ class OverviewService(overview_pb2_grpc.OverviewServiceServicer):
 
     async def _ha_states(self) -> Mapping[str, str]:
         try:
-            services = parse_manager_status(await self._read(MANAGER_STATUS)).service_status
+            status = parse_manager_status(await self._read(MANAGER_STATUS))
         except ConfigError:
             return {}
-        return {sid: str(service.state) for sid, service in services.items()}
+        nodes = {node_resource(name): str(state) for name, state in status.node_status.items()}
+        return nodes | {sid: str(service.state) for sid, service in status.service_status.items()}
 
     async def _pools(self) -> Mapping[int, str]:
         try:
@@ -159,8 +160,8 @@ class OverviewService(overview_pb2_grpc.OverviewServiceServicer):
         return entry.content if entry is not None else b""
 
 
-def node_message(node: cluster_pb2.Node, loads: Records) -> pb.NodeOverview:
-    message = pb.NodeOverview(node=node)
+def node_message(node: cluster_pb2.Node, loads: Records, ha_state: str = "") -> pb.NodeOverview:
+    message = pb.NodeOverview(node=node, ha_state=ha_state)
     columns = loads.get(f"{overview.NODE_PREFIX}{node.name.removeprefix('nodes/')}")
     if columns is not None and node.state == cluster_pb2.NODE_STATE_ONLINE:
         message.load.CopyFrom(
@@ -206,6 +207,8 @@ def guest_message(
         uptime_seconds=int_column(columns, 0),
         cpu=float_column(columns, 6),
         memory_host_bytes=int_column(columns, 8),
+        root_bytes=int_column(columns, 9),
+        root_used_bytes=int_column(columns, 10),
         received_bytes=int_column(columns, 11),
         sent_bytes=int_column(columns, 12),
         read_bytes=int_column(columns, 13),

@@ -1,7 +1,9 @@
 """`/nodes/{node}/qemu/{vmid}/agent`: QEMU guest agent queries and commands. Also lists container interfaces."""
 
+import base64
+from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -10,13 +12,17 @@ from gateway.handlers.guests import call_guest_rpc, operation
 from gateway.operation import Operation
 from gateway.rpc_operation import ask_guest
 from gateway.schema import ANYTHING, Schema, Value, flag, integer, many, record, text
+from kvorum.errors import InvalidInput
 from kvorum.v1 import guest_agent_pb2 as pb
 from kvorum.v1 import guest_pb2
 from kvorum.v1.guest_agent_pb2_grpc import GuestAgentServiceStub
 
 # Longer than the node agent's own timeout for the guest agent.
 RPC_TIMEOUT_S = 20.0
+SLOW_TIMEOUT_S = 115.0
 INPUT_MAX = 64 * 1024
+READ_MAX = 16 * 1024 * 1024
+WRITE_MAX = 60 * 1024
 
 # Maps each REST path to its query and summary. Guest agent responses are returned unchanged.
 FACTS = {
@@ -38,6 +44,59 @@ async def show(facts: "pb.GuestAgentFacts.ValueType", call: Call, kind: str) -> 
     request = pb.GetGuestAgentFactsRequest(facts=facts)
     answer: pb.GetGuestAgentFactsResponse = await _ask(call, kind, "GetGuestAgentFacts", request)
     return {"result": msgspec.json.decode(answer.json or "{}")}
+
+
+async def show_freeze_status(call: Call, kind: str) -> Value:
+    answer = await _ask(call, kind, "GetGuestFreezeStatus", pb.GetGuestFreezeStatusRequest())
+    return {"result": "frozen" if answer.frozen else "thawed"}
+
+
+async def manage_file_systems(action: "pb.GuestFileSystemAction.ValueType", call: Call, kind: str) -> Value:
+    request = pb.ManageGuestFileSystemsRequest(action=action)
+    answer = await _ask(call, kind, "ManageGuestFileSystems", request, SLOW_TIMEOUT_S)
+    return {"result": msgspec.json.decode(answer.json or "{}")}
+
+
+async def change_power(change: "pb.GuestPowerChange.ValueType", call: Call, kind: str) -> Value:
+    await _ask(call, kind, "RequestGuestPowerChange", pb.RequestGuestPowerChangeRequest(change=change))
+    return {"result": {}}
+
+
+async def run_named(call: Call, kind: str) -> Value:
+    await call.require(f"/vms/{call.integer('vmid')}", "VM.GuestAgent.Unrestricted")
+    return await _COMMANDS[call.text("command")].handler(call, kind)
+
+
+async def read_file(call: Call, kind: str) -> Value:
+    request = pb.GetGuestFileRequest(path=call.text("file"), offset=call.integer("offset"), count=call.integer("count"))
+    answer: pb.GetGuestFileResponse = await _ask(call, kind, "GetGuestFile", request, SLOW_TIMEOUT_S)
+    data = answer.content if call.flag("decode") else base64.b64encode(answer.content)
+    try:
+        content = data.decode()
+    except UnicodeDecodeError:
+        # One character for each byte loses nothing.
+        content = data.decode("latin-1")
+    return {"content": content, "bytes-read": len(answer.content)} | ({"truncated": 1} if answer.truncated else {})
+
+
+async def write_file(call: Call, kind: str) -> Value:
+    content = call.text("content").encode()
+    if not call.flag("encode"):
+        try:
+            content = base64.b64decode(b"".join(content.split()), validate=True)
+        except ValueError:
+            raise InvalidInput("the content is not valid base64", field="content", remedy="omit encode=0") from None
+    request = pb.WriteGuestFileRequest(path=call.text("file"), content=content)
+    await _ask(call, kind, "WriteGuestFile", request, SLOW_TIMEOUT_S)
+    return None
+
+
+async def set_password(call: Call, kind: str) -> Value:
+    request = pb.SetGuestPasswordRequest(
+        username=call.text("username"), password=call.text("password"), crypted=call.flag("crypted")
+    )
+    await _ask(call, kind, "SetGuestPassword", request)
+    return {"result": {}}
 
 
 async def execute(call: Call, kind: str) -> Value:
@@ -85,14 +144,59 @@ def _interface(one: guest_pb2.ContainerInterface) -> Value:
         address, _, prefix = text_.partition("/")
         family = "inet6" if ":" in address else "inet"
         row.setdefault(family, text_)
-        addresses.append({"ip-address": address, "ip-address-type": family, "prefix": int(prefix or 0)})
+        addresses.append({"ip-address": address, "ip-address-type": family, "prefix": prefix or "0"})
     return row | {"ip-addresses": addresses}
 
 
-async def _ask(call: Call, kind: str, method: str, request: Any) -> Any:
-    return await ask_guest(call, kind, GuestAgentServiceStub, method, request, timeout_s=RPC_TIMEOUT_S)
+async def _ask(call: Call, kind: str, method: str, request: Any, timeout_s: float = RPC_TIMEOUT_S) -> Any:
+    return await ask_guest(call, kind, GuestAgentServiceStub, method, request, timeout_s=timeout_s)
 
 
+class _Command(NamedTuple):
+    method: str
+    rpc: str
+    handler: Callable[[Call, str], Awaitable[Value]]
+    summary: str
+
+
+# The commands without parameters, by path.
+_COMMANDS = {
+    "ping": _Command(
+        "POST",
+        "GetGuestAgentFacts",
+        partial(show, pb.GUEST_AGENT_FACTS_UNSPECIFIED),
+        "Check that the guest agent responds",
+    ),
+    **{
+        name: _Command("GET", "GetGuestAgentFacts", partial(show, facts), summary)
+        for name, (facts, summary) in FACTS.items()
+    },
+    "fsfreeze-status": _Command(
+        "POST", "GetGuestFreezeStatus", show_freeze_status, "Check whether the guest's file systems are frozen"
+    ),
+    **{
+        name: _Command(
+            "POST", "ManageGuestFileSystems", partial(manage_file_systems, action), f"{verb} the guest's file systems"
+        )
+        for name, action, verb in (
+            ("fsfreeze-freeze", pb.GUEST_FILE_SYSTEM_ACTION_FREEZE, "Freeze"),
+            ("fsfreeze-thaw", pb.GUEST_FILE_SYSTEM_ACTION_THAW, "Thaw"),
+            ("fstrim", pb.GUEST_FILE_SYSTEM_ACTION_TRIM, "Trim"),
+        )
+    },
+    **{
+        name: _Command("POST", "RequestGuestPowerChange", partial(change_power, change), f"Ask the guest to {verb}")
+        for name, change, verb in (
+            ("shutdown", pb.GUEST_POWER_CHANGE_SHUTDOWN, "shut down"),
+            ("suspend-ram", pb.GUEST_POWER_CHANGE_SUSPEND_RAM, "suspend to RAM"),
+            ("suspend-disk", pb.GUEST_POWER_CHANGE_SUSPEND_DISK, "suspend to its own disk"),
+            ("suspend-hybrid", pb.GUEST_POWER_CHANGE_SUSPEND_HYBRID, "suspend to RAM and disk"),
+        )
+    },
+}
+
+
+_FILE = text("Path in the guest", max_length=4096)
 _RESULT = record({"result": ANYTHING}, "`result` holds the guest agent's unmodified response")
 _EXECUTION: dict[str, Schema] = {
     "exited": flag(),
@@ -108,31 +212,74 @@ _INTERFACE = record(
         "hardware-address": text(),
         "inet": text(optional=True),
         "inet6": text(optional=True),
-        "ip-addresses": many(record({"ip-address": text(), "ip-address-type": text(), "prefix": integer()})),
+        "ip-addresses": many(record({"ip-address": text(), "ip-address-type": text(), "prefix": text()})),
     }
 )
 
 OPERATIONS: tuple[Operation, ...] = (
-    operation(
-        "POST",
-        "/agent/ping",
-        "qemu",
-        partial(show, pb.GUEST_AGENT_FACTS_UNSPECIFIED),
-        "Check that the guest agent responds",
-        rpc="GuestAgentService/GetGuestAgentFacts",
-        result=_RESULT,
-    ),
     *(
         operation(
-            "GET",
-            f"/agent/{path}",
+            one.method,
+            f"/agent/{name}",
             "qemu",
-            partial(show, facts),
-            summary,
-            rpc="GuestAgentService/GetGuestAgentFacts",
+            one.handler,
+            one.summary,
+            rpc=f"GuestAgentService/{one.rpc}",
             result=_RESULT,
         )
-        for path, (facts, summary) in FACTS.items()
+        for name, one in _COMMANDS.items()
+    ),
+    operation(
+        "POST",
+        "/agent",
+        "qemu",
+        run_named,
+        "Run a guest agent command that has no parameters",
+        privileges="VM.GuestAgent.Unrestricted on /vms/{vmid}",
+        parameters={"command": text(choices=sorted(_COMMANDS))},
+        result=_RESULT,
+    ),
+    operation(
+        "GET",
+        "/agent/file-read",
+        "qemu",
+        read_file,
+        "Read a file in the guest",
+        rpc="GuestAgentService/GetGuestFile",
+        parameters={
+            "file": _FILE,
+            "count": integer("Maximum number of bytes", default=READ_MAX, minimum=1, maximum=READ_MAX),
+            "offset": integer("First byte to read", default=0, minimum=0, maximum=2**62),
+            "decode": flag("Return text. Otherwise return base64, which is exact for any content", default=True),
+        },
+        result=record({"content": text(), "bytes-read": integer(), "truncated": flag(optional=True)}),
+    ),
+    operation(
+        "POST",
+        "/agent/file-write",
+        "qemu",
+        write_file,
+        "Create or replace a file in the guest",
+        rpc="GuestAgentService/WriteGuestFile",
+        parameters={
+            "file": _FILE,
+            "content": text(max_length=WRITE_MAX),
+            "encode": flag("The content is text. Otherwise it is base64", default=True),
+        },
+    ),
+    operation(
+        "POST",
+        "/agent/set-user-password",
+        "qemu",
+        set_password,
+        "Set the password of a user in the guest",
+        rpc="GuestAgentService/SetGuestPassword",
+        parameters={
+            "username": text(max_length=256),
+            "password": text(max_length=1024),
+            "crypted": flag("The password is a crypt(3) hash", default=False),
+        },
+        result=_RESULT,
     ),
     operation(
         "POST",

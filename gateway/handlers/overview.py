@@ -3,8 +3,11 @@
 The resource lists all come from one agent RPC, so frequent polling is cheap.
 """
 
+import asyncio
+
 from gateway.call import Call
 from gateway.errors import ApiError
+from gateway.handlers.node_info import STATUS_FACTS, status_facts
 from gateway.handlers.shared_parameters import NODE_PATH, STATES, TYPES, name_of
 from gateway.operation import HandlingNode, Operation
 from gateway.schema import Schema, Value, flag, integer, many, number, record, text
@@ -89,19 +92,19 @@ async def node_status(call: Call) -> Value:
         await call.require(f"/nodes/{call.text('node')}", "Sys.Audit")
         raise ApiError(595, f"node {call.text('node')} has not reported its status")
     load = node.load
-    return {
+    averages, facts = await asyncio.gather(_load_averages(call, node), status_facts(call, load.cpus))
+    return facts | {
         "uptime": load.uptime_seconds,
         "cpu": load.cpu,
         "wait": load.io_wait,
         "idle": 0,
-        "loadavg": [f"{average:.2f}" for average in await _load_averages(call, node)],
-        "cpuinfo": {"cpus": load.cpus, "cores": load.cpus, "sockets": 1},
-        "memory": _space(load.memory_bytes, load.memory_used_bytes),
+        "loadavg": [f"{average:.2f}" for average in averages],
+        "memory": _space(load.memory_bytes, load.memory_used_bytes)
+        | {"available": max(0, load.memory_bytes - load.memory_used_bytes)},
         "swap": _space(load.swap_bytes, load.swap_used_bytes),
         "rootfs": _space(load.root_bytes, load.root_used_bytes)
         | {"avail": max(0, load.root_bytes - load.root_used_bytes)},
         "pveversion": f"kvorum/{__version__}",
-        "kversion": "",
     }
 
 
@@ -171,6 +174,8 @@ def _node_resource(one: pb.NodeOverview) -> Row:
         "status": "online" if is_online else _OFFLINE,
         "level": "",
     }
+    if one.ha_state:
+        row["hastate"] = one.ha_state
     if one.HasField("load"):
         row |= {
             "cpu": one.load.cpu,
@@ -193,6 +198,8 @@ def _guest_resource(guest: pb.GuestOverview) -> Row:
         "maxcpu": guest.cpus,
         "memhost": guest.memory_host_bytes,
     }
+    if guest.state == guest_pb2.GUEST_STATE_PAUSED:
+        row["paused"] = 1
     if guest.pool:
         row["pool"] = guest.pool
     if guest.ha_state:
@@ -219,8 +226,8 @@ def _common(guest: pb.GuestOverview) -> Row:
         "cpu": guest.cpu,
         "mem": guest.memory_host_bytes,
         "maxmem": guest.memory_bytes,
-        "disk": 0,
-        "maxdisk": guest.disk_bytes,
+        "disk": guest.root_used_bytes,
+        "maxdisk": guest.root_bytes or guest.disk_bytes,
         "uptime": guest.uptime_seconds if guest.state != guest_pb2.GUEST_STATE_STOPPED else 0,
         "netin": guest.received_bytes,
         "netout": guest.sent_bytes,
@@ -247,6 +254,7 @@ def _storage_resource(one: pb.StorageOverview) -> Row:
         "shared": int(one.shared),
         "disk": one.used_bytes,
         "maxdisk": one.total_bytes,
+        "avail": one.available_bytes,
     }
 
 
@@ -336,8 +344,10 @@ OPERATIONS = (
                     "tags": _OPTIONAL_TEXT,
                     "lock": _OPTIONAL_TEXT,
                     "pool": _OPTIONAL_TEXT,
+                    "paused": flag(optional=True),
                     "hastate": _OPTIONAL_TEXT,
                     "storage": _OPTIONAL_TEXT,
+                    "avail": integer("Bytes that a storage can still take", optional=True),
                     "plugintype": _OPTIONAL_TEXT,
                     "content": _OPTIONAL_TEXT,
                     "shared": flag(optional=True),
@@ -407,12 +417,11 @@ OPERATIONS = (
                 "wait": number(),
                 "idle": integer(),
                 "loadavg": many(text()),
-                "cpuinfo": record({"cpus": integer(), "cores": integer(), "sockets": integer()}),
-                "memory": record(_SPACE),
+                "memory": record({**_SPACE, "available": integer()}),
                 "swap": record(_SPACE),
                 "rootfs": record({**_SPACE, "avail": integer()}),
                 "pveversion": text(),
-                "kversion": text(),
+                **STATUS_FACTS,
             }
         ),
     ),

@@ -8,6 +8,8 @@ from gateway.handlers.shared_parameters import NODE_PATH, STATES, TASK
 from gateway.operation import HandlingNode, Operation
 from gateway.rpc_operation import ask_guest, rpc_operation
 from gateway.schema import Schema, Value, flag, integer, many, number, record, text
+from kvorum.config.properties import parse_bool, parse_properties
+from kvorum.errors import KvorumError
 from kvorum.ids import node_resource
 from kvorum.v1 import guest_pb2 as pb
 from kvorum.v1 import node_pb2, overview_pb2
@@ -35,8 +37,8 @@ async def show_current(call: Call, kind: str) -> Value:
         "cpu": load.cpu if is_running else 0.0,
         "maxmem": guest.memory_bytes,
         "mem": load.memory_host_bytes if is_running else 0,
-        "maxdisk": load.disk_bytes,
-        "disk": 0,
+        "maxdisk": load.root_bytes or load.disk_bytes,
+        "disk": load.root_used_bytes if is_running else 0,
         "uptime": guest.uptime_seconds if is_running else 0,
         "netin": load.received_bytes,
         "netout": load.sent_bytes,
@@ -54,9 +56,19 @@ async def show_current(call: Call, kind: str) -> Value:
         row["template"] = 1
     if kind == "lxc":
         return row | {"type": "lxc", "swap": 0, "maxswap": 0}
+    if _has_agent(guest):
+        row["agent"] = 1
     if guest.pid:
         row["pid"] = guest.pid
     return row | {"qmpstatus": guest.pause_reason or _QMP.get(guest.state, "unknown")}
+
+
+def _has_agent(guest: pb.Guest) -> bool:
+    try:
+        options = parse_properties(guest.config.get("agent", "0"), default_key="enabled")
+        return parse_bool(options.get("enabled", "0"))
+    except KvorumError:
+        return False
 
 
 async def start(call: Call, kind: str) -> Value:
@@ -127,6 +139,7 @@ _CURRENT = record(
         "swap": integer(optional=True),
         "maxswap": integer(optional=True),
         "pid": integer(optional=True),
+        "agent": flag("The guest agent is enabled", optional=True),
         "qmpstatus": text(optional=True),
     }
 )

@@ -1,4 +1,4 @@
-"""Client for NodeService: node power and bulk guest operations."""
+"""Client for NodeService: node facts, time, power and bulk guest operations."""
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
@@ -15,6 +15,21 @@ class NodeApi:
     def __init__(self, connection: "Connection") -> None:
         self._call = connection.call
         self._stub = NodeServiceStub(connection.channel)
+
+    def facts(self, node: str = "") -> pb.GetNodeFactsResponse:
+        """Return a node's version, kernel, processors and boot mode."""
+        request = pb.GetNodeFactsRequest(node=node and node_resource(node))
+        response: pb.GetNodeFactsResponse = self._call(self._stub.GetNodeFacts, request)
+        return response
+
+    def time(self, node: str = "") -> pb.GetNodeTimeResponse:
+        request = pb.GetNodeTimeRequest(node=node and node_resource(node))
+        response: pb.GetNodeTimeResponse = self._call(self._stub.GetNodeTime, request)
+        return response
+
+    def set_time_zone(self, node: str, zone: str) -> None:
+        request = pb.SetNodeTimeZoneRequest(node=node and node_resource(node), timezone=zone)
+        self._call(self._stub.SetNodeTimeZone, request)
 
     def shutdown(self, node: str, *, reboot: bool = False) -> None:
         """Power off or reboot a node. Returns once the shutdown has started."""

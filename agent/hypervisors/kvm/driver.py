@@ -393,6 +393,10 @@ class KvmDriver(KvmHotplug, KvmBalloon, KvmBlockJobs, KvmSnapshots):
             and all(settings.agent_option(guest.config, name, "1") for name in names)
         ):
             return False
+        status = await self.ask_agent(guest.vmid, guest_agent.command("guest-fsfreeze-status"))
+        if guest_agent.parse_response(status) == "frozen":
+            # The user froze them, and relies on them staying frozen.
+            return False
         await self.ask_agent(guest.vmid, guest_agent.command("guest-fsfreeze-freeze"), timeout_s=FREEZE_S)
         return True
 

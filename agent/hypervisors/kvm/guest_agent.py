@@ -16,6 +16,7 @@ from kvorum.errors import CommandFailed, InvalidInput
 # Input and output limits in bytes for commands run in the guest. Each must fit in one message.
 INPUT_MAX = 64 * 1024
 OUTPUT_MAX = 1024 * 1024
+PASSWORD_MIN, PASSWORD_MAX = 5, 1024
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +64,18 @@ def execute(words: Sequence[str], content: bytes) -> str:
     if content:
         arguments["input-data"] = base64.b64encode(content).decode()
     return command("guest-exec", **arguments)
+
+
+def set_password(user: str, password: str, *, is_crypted: bool) -> str:
+    """Encode a guest-set-user-password request. Raises InvalidInput for text that would change another account."""
+    if not user or any(one in user for one in ":\n\0"):
+        raise InvalidInput("invalid user name", field="username", remedy="name a user of the guest")
+    if not PASSWORD_MIN <= len(password) <= PASSWORD_MAX or any(one in password for one in "\n\0"):
+        raise InvalidInput(
+            "invalid password", field="password", remedy=f"use one line of {PASSWORD_MIN} to {PASSWORD_MAX} characters"
+        )
+    encoded = base64.b64encode(password.encode()).decode()
+    return command("guest-set-user-password", username=user, password=encoded, crypted=is_crypted)
 
 
 def parse_exec_pid(message: Any) -> int:

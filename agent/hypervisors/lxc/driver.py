@@ -51,6 +51,7 @@ from .confinement import DeviceNumber, device_path
 from .identity import IdMap, host_ids, is_unprivileged
 from .log import first_error, signal_number
 from .network import PORT_ERROR_FILE, PORT_HOOK, differs_on_host_only, interfaces
+from .root_usage import RootUsage
 from .rootfs import init_program
 from .setup import CONFIG_FILE, WARNINGS_FILE
 
@@ -88,6 +89,7 @@ class LxcDriver:
         self._console_directory = log_directory / "console"
         self._log_directory = log_directory / "lxc"
         self._id_map = id_map or IdMap()
+        self._root_usage = RootUsage()
         self.nic_hook: NicHook | None = None
         self._locks: defaultdict[Vmid, asyncio.Lock] = defaultdict(asyncio.Lock)
 
@@ -471,13 +473,20 @@ class LxcDriver:
 
     def _traffic(self) -> dict[Vmid, UsageCounters]:
         layout = cgroups.read_layout()
-        found = {}
-        for vmid in self._observe_all():
+        found, running = {}, self._observe_all()
+        roots = self._root_usage.measure({vmid: f"/proc/{one.pid}/root" for vmid, one in running.items() if one.pid})
+        for vmid in running:
             read, written = cgroups.io_bytes(layout, container_cgroup(vmid)) or (None, None)
             received, sent = read_interface_bytes(f"veth{vmid}i")
             name = container_cgroup(vmid)
             found[vmid] = UsageCounters(
-                received, sent, read, written, cgroups.cpu_s(layout, name), cgroups.memory_bytes(layout, name)
+                received,
+                sent,
+                read,
+                written,
+                cgroups.cpu_s(layout, name),
+                cgroups.memory_bytes(layout, name),
+                *roots.get(vmid, (None, None)),
             )
         return found
 

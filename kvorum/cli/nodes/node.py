@@ -68,6 +68,52 @@ def show(session: Session, name: str, output: str) -> None:
 
 
 @node.command()
+@click.argument("name", default="", shell_complete=live_names.nodes)
+@output_option
+@click.pass_obj
+def facts(session: Session, name: str, output: str) -> None:
+    """Show a node's version, kernel, processors and boot mode. NAME defaults to the connected node."""
+    found = session.client.nodes.facts(name)
+    if output == "json":
+        print_json(found)
+        return
+    cpu = found.cpu
+    print_fields(
+        {
+            "version": found.version,
+            "kernel": f"{found.kernel.release} ({found.kernel.machine})",
+            "cpu": cpu.model,
+            "sockets": cpu.sockets,
+            "cores": cpu.cores,
+            "threads": cpu.threads,
+            "boot": "EFI with Secure Boot" if found.secure_boot else "EFI" if found.efi else "BIOS",
+        }
+    )
+
+
+@node.command("time")
+@click.argument("name", default="", shell_complete=live_names.nodes)
+@click.option("--zone", help="Set the time zone, such as Europe/Vienna.")
+@output_option
+@click.pass_obj
+def show_time(session: Session, name: str, zone: str | None, output: str) -> None:
+    """Show a node's time, or set its time zone. NAME defaults to the connected node.
+
+    \b
+    Example:
+      kvorum node time n2 --zone Europe/Vienna
+    """
+    if zone is not None:
+        session.client.nodes.set_time_zone(name, zone)
+    found = session.client.nodes.time(name)
+    if output == "json":
+        print_json(found)
+    else:
+        local = time.strftime("%F %T", time.gmtime(found.time + found.utc_offset_seconds))
+        print_fields({"time": local, "zone": found.timezone})
+
+
+@node.command()
 @click.argument("old", shell_complete=live_names.nodes)
 @click.argument("new")
 @click.pass_obj

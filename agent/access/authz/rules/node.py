@@ -7,7 +7,7 @@ from agent.access.authz import acl_paths as ask
 from agent.access.authz import filters, volumes
 from agent.access.authz.permissions import AclIndex
 from agent.access.authz.requirements import PerRequest, Requirement, perm
-from agent.access.authz.rule import AUTHENTICATED, SEES_NODE, service, users, users_only
+from agent.access.authz.rule import AUTHENTICATED, CHANGES_NODE, SEES_NODE, service, users, users_only
 
 
 def _bulk_power(request: Any, _acl_index: AclIndex) -> Iterator[Requirement]:
@@ -22,6 +22,8 @@ _BULK_POWER = users_only(PerRequest(_bulk_power, "VM.PowerMgmt on /vms/{vmid} fo
 RULES = service(
     "NodeService",
     GetNodeTime=users(SEES_NODE),
+    SetNodeTimeZone=users(CHANGES_NODE),
+    GetNodeFacts=users(SEES_NODE),
     GetNodeDns=users(SEES_NODE),
     ListNetworkInterfaces=users(AUTHENTICATED, prune=filters.interfaces),
     ListGuestTraffic=users(SEES_NODE),
