@@ -9,17 +9,13 @@ from functools import partial
 
 import rich_click as click
 
-from gateway.agent import AgentChannel
-from gateway.call import Call
-from gateway.credentials import Credential, read_credential
+from gateway.direct import open_channel, run_operation
 from gateway.envelope import CookieResult, Listing, TaskWaitResult
-from gateway.errors import ApiError, from_error, not_implemented
-from gateway.parameters import Raw, check, merge
-from gateway.routes import ROUTER
+from gateway.errors import ApiError, not_implemented
+from gateway.parameters import Raw, merge
 from gateway.schema import Value
 from kvorum.cli.output import output_option, print_json, print_table
 from kvorum.cli.session import Session
-from kvorum.errors import KvorumError
 
 
 @click.group()
@@ -58,30 +54,16 @@ _command("delete", "DELETE", "Delete a resource (DELETE).")
 
 async def run_request(session: Session, method: str, path: str, pairs: Sequence[tuple[str, Raw]]) -> Value:
     """Route, validate and run one API request, and return its result. Raises `ApiError`."""
+    from gateway.routes import ROUTER
+
     route = ROUTER.find(method, path)
     if route is None:
         raise not_implemented(method, path)
-    if route.operation.takes_file or route.operation.returns_file:
-        raise ApiError(
-            501, "'kvorum api' cannot transfer files; use 'kvorum volume upload' or 'kvorum volume download'"
-        )
     link, credential = open_channel(session)
     try:
-        parameters = check(merge(route.parameters, pairs), route.operation.parameters, is_open=route.operation.is_open)
-        return await route.operation.handler(Call(parameters, link.agent(credential, client="")))
-    except KvorumError as error:
-        raise from_error(error) from error
+        return await run_operation(route.operation, merge(route.parameters, pairs), link.agent(credential, client=""))
     finally:
         await link.close()
-
-
-def open_channel(session: Session) -> tuple[AgentChannel, Credential | None]:
-    """Return a channel and credential for the session's agent endpoint. Raises InvalidInput."""
-    endpoint = session.endpoint()
-    authorization = dict(endpoint.metadata).get("authorization", "")
-    return AgentChannel(endpoint.target, secure=endpoint.secure, options=endpoint.options), read_credential(
-        authorization, {}
-    )
 
 
 def parse(words: Sequence[str]) -> list[tuple[str, Raw]]:

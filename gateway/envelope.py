@@ -3,7 +3,7 @@
 The status goes in the status line (`json`) or the body (`extjs`).
 """
 
-from collections.abc import Mapping
+from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 
@@ -43,6 +43,15 @@ class CookieResult:
 
     data: str
     cookie: str
+
+
+@dataclass(frozen=True, slots=True)
+class Download:
+    """A handler result that is sent as a file download."""
+
+    name: str
+    size_bytes: int | None
+    pieces: AsyncIterator[bytes]
 
 
 @dataclass(frozen=True, slots=True)

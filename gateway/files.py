@@ -7,12 +7,12 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Mapping
 from contextlib import aclosing
-from dataclasses import dataclass
 from typing import TYPE_CHECKING
 from urllib.parse import quote
 
 from aiohttp import BodyPartReader, MultipartReader, web
 
+from gateway.envelope import Download
 from gateway.errors import ApiError, invalid_parameters
 from gateway.openapi import MULTIPART
 
@@ -28,15 +28,6 @@ FIELDS_MAX = 50
 IDLE_TIMEOUT_S = 60.0
 # How long to keep reading a rejected upload. Many clients read the response only after sending the whole body.
 DRAIN_S = 10.0
-
-
-@dataclass(frozen=True, slots=True)
-class Download:
-    """A handler result that is sent as a file download."""
-
-    name: str
-    size_bytes: int | None
-    pieces: AsyncIterator[bytes]
 
 
 async def read_upload(request: web.BaseRequest) -> "tuple[list[tuple[str, Raw]], AsyncIterator[bytes]]":

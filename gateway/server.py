@@ -18,12 +18,12 @@ from gateway import openapi, static_files, task_wait, websocket
 from gateway.agent import Agent, AgentChannel
 from gateway.call import Call
 from gateway.credentials import CSRF_HEADER, is_cross_origin, read_credential
-from gateway.envelope import CONTENT_TYPE, EncodedResponse, ResponseFormat, failure, success
+from gateway.envelope import CONTENT_TYPE, Download, EncodedResponse, ResponseFormat, failure, success
 from gateway.errors import NO_TICKET, ApiError, from_error, not_implemented
 from gateway.events import PARAMETERS as EVENTS_PARAMETERS
 from gateway.events import PATH as EVENTS_PATH
 from gateway.events import EventHub, read_request
-from gateway.files import Download, drain, read_upload, send_download
+from gateway.files import drain, read_upload, send_download
 from gateway.operation import Operation
 from gateway.parameters import BODY_MAX_BYTES, Raw, check, decode_body, decode_pairs, merge
 from gateway.routing import Route, Router

@@ -6,8 +6,8 @@ from contextlib import aclosing
 from typing import Any
 
 from gateway.call import Call
+from gateway.envelope import Download
 from gateway.errors import invalid_parameters
-from gateway.files import Download
 from gateway.handlers.shared_parameters import NODE_PATH, TASK, TASK_OR_OK
 from gateway.operation import Handler, HandlingNode, Operation
 from gateway.option_schemas import option_parameters, typed_value

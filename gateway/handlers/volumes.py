@@ -5,8 +5,8 @@ from contextlib import aclosing
 from typing import Any
 
 from gateway.call import Call
+from gateway.envelope import Download
 from gateway.errors import ApiError, invalid_parameters
-from gateway.files import Download
 from gateway.handlers.shared_parameters import NODE_PATH, OPTIONAL_TASK, STORAGE, TASK, VMID
 from gateway.operation import HandlingNode, Operation
 from gateway.schema import NULL, Schema, Value, flag, integer, many, record, text
