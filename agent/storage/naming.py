@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import PurePosixPath
 
+from kvorum.config.options.storage import DIRECTORIES as DIRECTORIES  # noqa: PLC0414 - re-exported
 from kvorum.config.options.storage import Content as Content  # noqa: PLC0414 - re-exported
 from kvorum.errors import InvalidInput
 from kvorum.ids import Vmid, parse_vmid
@@ -29,16 +30,6 @@ class ImageFormat(StrEnum):
 
 
 GUEST_CONTENT = frozenset((Content.images, Content.rootdir))
-# Relative to the storage's path.
-DIRECTORIES = {
-    Content.images: "images",
-    Content.rootdir: "images",
-    Content.vztmpl: "template/cache",
-    Content.iso: "template/iso",
-    Content.imported: "import",
-    Content.backup: "dump",
-    Content.snippets: "snippets",
-}
 
 _FORMATS = "|".join(ImageFormat)
 _VMID = r"[1-9][0-9]{2,8}"

@@ -36,6 +36,18 @@ class Content(StrEnum):
     snippets = "snippets"
 
 
+# Relative to the storage's path.
+DIRECTORIES = {
+    Content.images: "images",
+    Content.rootdir: "images",
+    Content.vztmpl: "template/cache",
+    Content.iso: "template/iso",
+    Content.imported: "import",
+    Content.backup: "dump",
+    Content.snippets: "snippets",
+}
+
+
 @dataclass(frozen=True, kw_only=True)
 class Secret(Option):
     """An option that is stored in its own file under `priv/` and never returned."""
