@@ -55,8 +55,8 @@ class Call:
         return float(value)
 
     def refuse(self, *names: str) -> None:
-        """Raise `ApiError` (501) if any of these unimplemented parameters is set, so that none is silently ignored."""
-        given = [name for name in names if self.has(name)]
+        """Raise `ApiError` (501) if any of these unimplemented parameters has a value, so that none is silently ignored."""
+        given = [name for name in names if self.parameters.get(name, "") != ""]
         if given:
             raise ApiError(501, f"parameter '{given[0]}' is not implemented here")
 

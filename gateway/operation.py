@@ -47,7 +47,7 @@ class Operation:
     result: Schema = NULL
     place: HandlingNode = HandlingNode.any
     is_public: bool = False
-    # Pass undeclared parameters to the agent, which validates guest config options.
+    # Accept undeclared parameters, such as the filters of an empty collection.
     is_open: bool = False
     # The request is a file upload of any size, passed to the handler as `call.file` (see `gateway.files`).
     takes_file: bool = False
@@ -89,6 +89,7 @@ def empty(path: str, summary: str) -> Operation:
         handler=_empty_list,
         parameters=names,
         result=many(record({}, is_open=True)),
+        is_open=True,
         is_local=True,
         is_empty=True,
     )

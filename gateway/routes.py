@@ -13,7 +13,9 @@ from gateway.routing import Router
 from gateway.schema import Value, many, record, text
 
 from . import handlers
+from .client_errors import with_client_errors
 from .task_wait import with_task_wait
+from .unsupported_parameters import with_unsupported_parameters
 
 # The response key for child names, where it is not `name`. Handler modules can add to this with `INDEX_KEYS`.
 _INDEX_KEYS = {
@@ -58,7 +60,7 @@ def _collect() -> tuple[Operation, ...]:
     rows = [row for row in rows if not (row.is_empty and (row.method, row.path) in implemented)]
     router = Router(rows)
     indexes = (_index(path, keys.get(path, "name"), router.children(path)) for path in _index_paths(rows))
-    return (*map(with_task_wait, rows), *indexes)
+    return (*(with_task_wait(with_client_errors(with_unsupported_parameters(row))) for row in rows), *indexes)
 
 
 def _index_paths(rows: list[Operation]) -> list[str]:

@@ -14,6 +14,8 @@ from kvorum import errors
 DOMAIN = "kvorum"
 # The gRPC metadata key that makes a request safe to retry; see TaskService.
 IDEMPOTENCY_KEY = "kvorum-idempotency-key"
+# The gRPC metadata key that lists a REST request's parameters without effect, for the log of its task.
+UNUSED_PARAMETERS_KEY = "kvorum-unused-parameters"
 # Name prefixes of read-only methods and their request messages.
 READING_VERBS = ("Get", "List", "Watch", "Stream", "Wait", "Plan", "Simulate", "Explain", "Verify", "Blame")
 # Large enough to list all guests of a large cluster in one response.

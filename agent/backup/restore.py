@@ -29,7 +29,7 @@ from agent.storage.filesystem import mounted
 from agent.storage.users import VolumeInUse
 from agent.store.edit import load
 from agent.store.ha_resources import STARTED
-from agent.tasks import TaskHandle, UndoStep, warn
+from agent.tasks import TaskHandle, UndoStep, report_problem, warn
 from kvorum.config import GuestConfig
 from kvorum.config.options import config_problems, is_enabled
 from kvorum.config.sizes import render_size
@@ -87,8 +87,10 @@ async def restore_guest(
             for volid in sorted(replaced_volumes(plan, old)) if old else ():
                 await _require_unshared(storages, volid, spec.vmid)
             config = await _with_identity(context, plan, spec)
-            for warning in (*plan.warnings, *config_problems(kind, config, archives.FILES[kind][0])):
+            for warning in plan.warnings:
                 handle.warn(str(warning))
+            for problem in config_problems(kind, config, archives.FILES[kind][0]):
+                report_problem(problem, handle)
             new_bytes, replaced = sum(one.size_bytes for one in plan.disks), replaced_volumes(plan, old) if old else ()
             await context.quotas.reserve_config(handle, spec.vmid, config, new_bytes, replaced)
             # The quota needs room for the result, but not for the old and the new volumes together.

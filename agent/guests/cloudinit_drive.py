@@ -14,7 +14,7 @@ from agent.hypervisors.driver import RunState
 from agent.hypervisors.kvm.settings import windows_version
 from agent.storage import Storages, images
 from agent.storage.sources import FileSource
-from agent.tasks import TaskHandle
+from agent.tasks import TaskHandle, notice
 from agent.tasks.queue import TASK_QUEUE_TIMEOUT_S
 from kvorum.config import cloudinit
 from kvorum.errors import ConfigError, InvalidInput, Refused
@@ -65,10 +65,10 @@ async def write_drives(storages: Storages, handle: TaskHandle, file: GuestFile) 
     config = file.config
     if not drives(file):
         if keys := [key for key in config if SETTING.fullmatch(key)]:
-            handle.warn(f"{', '.join(keys)}: ignored without a cloud-init drive; {_ADD_DRIVE}")
+            notice(f"{', '.join(keys)}: ignored without a cloud-init drive; {_ADD_DRIVE}", handle)
         return
     for warning in documents.warnings(config):
-        handle.warn(warning)
+        notice(warning, handle)
     snippets = cloudinit.snippets(config.get("cicustom", ""))
     custom = {part: await _read_snippet(storages, Volid(volid)) for part, volid in snippets.items()}
 

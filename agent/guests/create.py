@@ -10,7 +10,7 @@ from agent.hypervisors.kvm.host_support import qemu_version
 from agent.hypervisors.lxc.rootfs import unpack_template
 from agent.hypervisors.lxc.setup.credentials import NO_LOGIN, RootLogin
 from agent.storage.sources import local_path
-from agent.tasks import TaskHandle
+from agent.tasks import TaskHandle, notice
 from agent.tasks.queue import TASK_QUEUE_TIMEOUT_S
 from agent.tasks.queue_state import AccessMode
 from kvorum.config import GuestConfig, parse_properties
@@ -20,11 +20,13 @@ from kvorum.errors import InvalidInput
 from kvorum.ids import Vmid, Volid, parse_volid
 from kvorum.preflight import require_none
 
+from .boot_order import with_default_order
 from .context import OperationContext
 from .datacenter import MAC_PREFIX
 from .defaults import assign_mac_addresses, complete_config
 from .hardware_check import hardware_obstacles
 from .inventory import GuestFile, GuestKind
+from .normal_form import normalised, with_volume_sizes
 from .power import start_now
 from .preflight import check_resources
 from .reservation import Reservation
@@ -46,6 +48,8 @@ class CreatePlan:
     description: str = ""
     warnings: tuple[str, ...] = ()
     login: RootLogin = NO_LOGIN
+    # Settings that have no effect.
+    notices: tuple[str, ...] = ()
 
     @property
     def new_bytes(self) -> int:
@@ -63,8 +67,8 @@ def plan_create(
     mac_prefix: str = MAC_PREFIX,
 ) -> CreatePlan:
     """Validate the settings and build a creation plan. Raises InvalidInput or ConfigError."""
-    warnings = check_config(settings, kind)
-    settings = assign_mac_addresses(settings, random=rng, kind=kind, mac_prefix=mac_prefix)
+    notices = check_config(settings, kind)
+    settings = normalised(assign_mac_addresses(settings, random=rng, kind=kind, mac_prefix=mac_prefix), kind, {})
     description = settings.pop("description", "")
     volume_specs = plan_volumes(settings, kind)
     if login != NO_LOGIN and not template:
@@ -84,6 +88,7 @@ def plan_create(
         )
     if kind is GuestKind.vm:
         config = complete_config(GuestConfig.of({"memory": "512", **settings}), random=rng)
+        config = with_default_order(config)
         # The `meta` line selects fixed PCI slots.
         config = config.set("meta", f"ctime={int(time.time())}")
         if config.get("vmgenid", "1") == "1":
@@ -92,18 +97,21 @@ def plan_create(
         config = GuestConfig.of({"memory": "512", "swap": "0", "arch": "amd64", **settings})
     check_config_size(config.with_description(description))
     reserved = config.without(*(spec.disk.key for spec in volume_specs)).set("lock", "create")
-    return CreatePlan(vmid, kind, reserved, dict(config), volume_specs, template, description, tuple(warnings), login)
+    return CreatePlan(
+        vmid, kind, reserved, dict(config), volume_specs, template, description, (), login, tuple(notices)
+    )
 
 
 async def check_create(context: OperationContext, plan: CreatePlan, *, start: bool) -> CreatePlan:
-    """Check the plan against this node, and return it with further warnings. Raises InvalidInput or NotFound."""
+    """Check the plan against this node, and return it with warnings and sizes. Raises InvalidInput or NotFound."""
     warnings = await check_resources(context, plan.kind, plan.settings, will_start=start)
     if start and plan.kind is GuestKind.vm:
         file = GuestFile(plan.vmid, plan.kind, context.node(), plan.reserved.without("boot", "bootdisk").render(), 0, 0)
         require_none(await hardware_obstacles(context, file), f"start guest {plan.vmid}")
     if plan.template:
         await (await context.storages()).describe(Volid(plan.template))
-    return replace(plan, warnings=(*plan.warnings, *warnings))
+    settings = await with_volume_sizes(await context.storages(), plan.settings, plan.kind, {})
+    return replace(plan, settings=settings, warnings=tuple(warnings))
 
 
 async def create_guest(
@@ -119,8 +127,11 @@ async def create_guest(
         new = new or Reservation(context, plan.vmid, plan.kind)
         await new.write(handle, plan.reserved)
         await context.quotas.reserve_config(handle, plan.vmid, plan.reserved, plan.new_bytes)
-        for warning in () if start else plan.warnings:  # a start reports them itself
-            handle.warn(warning)
+        if not start:  # a start reports them itself
+            for warning in plan.warnings:
+                handle.warn(warning)
+            for text in plan.notices:
+                notice(text, handle)
         storages = await context.storages()
         made = await make_volumes(context, handle, plan.vmid, plan.kind, plan.volume_specs)
         if plan.template and (rootfs := made.get("rootfs")):

@@ -18,7 +18,7 @@ from typing import Protocol
 
 from agent.hypervisors.driver import ObservedState, Permit, RunState
 from agent.store import ha_resources
-from agent.tasks import TaskHandle, UndoStep
+from agent.tasks import TaskHandle, UndoStep, report_problem
 from agent.tasks.queue import TASK_QUEUE_TIMEOUT_S
 from agent.tasks.queue_state import AccessMode
 from ha import lease_state
@@ -109,7 +109,7 @@ async def start_now(
     require_none(obstacles, f"start guest {file.vmid}")
     file = await vm_start.prepare(context, handle, await apply_pending(context, handle, file))
     for problem in config_problems(file.kind, file.config, file.path):
-        handle.warn(str(problem))
+        report_problem(problem, handle)
     permit = _permit(context, file, await check_lease(context, file, incarnation=lease))
     # libvirt or lxc-start continues if the agent crashes. In all other cases the driver cleans up itself.
     handle.undo(_noop, UndoStep(kind=END_LATE_START, arguments={"vmid": str(file.vmid), "kind": file.kind}))

@@ -7,7 +7,7 @@ from agent.background import irreversibly
 from agent.hypervisors.driver import RunState
 from agent.hypervisors.kvm.domain_disks import STATE_VOLUME
 from agent.hypervisors.kvm.settings import can_hotplug
-from agent.tasks import TaskHandle
+from agent.tasks import TaskHandle, notice
 from agent.tasks.queue_state import AccessMode
 from kvorum.config import GuestConfig, options
 from kvorum.config.guest import UNUSED_KEY
@@ -17,10 +17,12 @@ from kvorum.errors import ConfigError, InvalidInput, Refused, StaleVersion
 from kvorum.ids import Vmid, Volid
 
 from . import cloudinit_drive
+from .boot_order import extended_order
 from .context import OperationContext
 from .disk_config import is_disk_key, is_owned, parse_disk
 from .hardware_check import hardware_obstacles
 from .inventory import GuestFile
+from .normal_form import normalised, with_volume_sizes
 from .pending import free_dropped_drives, hotplug
 from .preflight import check_resources
 from .schema import check_config
@@ -44,6 +46,8 @@ class UpdatePlan:
     volume_specs: tuple[VolumeSpec, ...]
     freed: tuple[Volid, ...]
     warnings: list[str]
+    # Settings that have no effect, or that were invalid before.
+    notices: Sequence[str] = ()
 
     @property
     def config(self) -> GuestConfig:
@@ -72,7 +76,7 @@ def plan_update(
     As in Proxmox VE, removing a disk keeps its volume as `unusedN`, and deleting that entry frees the volume.
     Deleting `vmstate` discards the memory of a VM that is suspended to disk.
     """
-    warnings = check_config(settings, file.kind, file.config)
+    notices = check_config(settings, file.kind, file.config)
     is_discarding = "vmstate" in delete_keys and "vmstate" in file.config
     for key in (*delete_keys, *revert):
         if key == "vmstate" and is_discarding:
@@ -83,6 +87,8 @@ def plan_update(
         if key in settings or (key in delete_keys and key in revert):
             raise InvalidInput(f"{key} cannot be set and deleted or reverted in the same request", field=key)
     changes: dict[str, str | None] = {**dict.fromkeys(delete_keys), **settings}
+    if "boot" not in (*changes, *revert) and (order := extended_order(effective(file.config), settings)):
+        changes["boot"] = order
     volume_specs = plan_volumes(settings, file.kind)
     for spec in volume_specs:
         del changes[spec.disk.key]
@@ -92,7 +98,7 @@ def plan_update(
         changes |= dict.fromkeys(file.config.keys() - without_saved_state(file.config).keys())
         state = Volid(file.config["vmstate"])
         freed += (state,) if STATE_VOLUME.search(state) and is_owned(state, file.vmid) else ()
-    return UpdatePlan(file, changes, revert, volume_specs, freed, warnings)
+    return UpdatePlan(file, changes, revert, volume_specs, freed, [], notices)
 
 
 def _check_disk_change(file: GuestFile, key: str, value: str | None) -> None:
@@ -129,6 +135,8 @@ async def check_update(
     revert: Sequence[str],
 ) -> UpdatePlan:
     """Plan an update and check it against this node."""
+    settings = normalised(settings, file.kind, file.config)
+    settings = await with_volume_sizes(await context.storages(), settings, file.kind, file.config)
     plan = plan_update(file, settings, delete_keys, revert)
     for key in (*settings, *delete_keys):
         if is_disk_key(key, file.kind) and key in file.config:
@@ -175,6 +183,8 @@ async def update_guest(
         plan = await check_update(context, file, settings, delete_keys, revert)
         for warning in plan.warnings:
             handle.warn(warning)
+        for text in plan.notices:
+            notice(text, handle)
         allocated = await make_volumes(context, handle, vmid, file.kind, plan.volume_specs)
         is_running = (await context.observe(file)).state is not RunState.stopped
         will_resume = "vmstate" in file.config and "vmstate" not in delete_keys

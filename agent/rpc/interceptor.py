@@ -19,9 +19,10 @@ from agent.access.authz.authorizer import serve_with
 from agent.access.authz.policy import POLICY, need_of, require
 from agent.access.authz.requirements import Principal
 from agent.access.caller import AUTHORIZATION_KEY, CLIENT_KEY, Caller, CallerKind, current_caller, serve_as, with_claims
+from agent.tasks import unused_parameters
 from kvorum import logs, tracing
 from kvorum.errors import KvorumError, PermissionDenied
-from kvorum.rpc import from_rpc_error, to_status
+from kvorum.rpc import UNUSED_PARAMETERS_KEY, from_rpc_error, to_status
 
 from .sni_proxy import client_address
 
@@ -114,6 +115,7 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):
         """
         metadata = _metadata(context)
         request_id = logs.serve_request(metadata.get(logs.REQUEST_ID_KEY, ""))
+        unused_parameters.set(metadata.get(UNUSED_PARAMETERS_KEY, ""))
         with tracing.serving(method.removeprefix("/"), metadata):
             try:
                 caller = await self._caller(context, metadata)

@@ -13,8 +13,10 @@ import grpc
 from agent.access.caller import current_caller, forwarded
 from agent.context import AgentContext
 from agent.rpc.errors import unreachable
+from agent.tasks import unused_parameters
 from kvorum.errors import KvorumError, NotFound, Refused
 from kvorum.ids import NodeName, parse_node_resource
+from kvorum.rpc import UNUSED_PARAMETERS_KEY
 from kvorum.streaming import send_stream
 
 from .idempotency import forwarded_key
@@ -72,8 +74,9 @@ class Forwarding:
         """Call another agent and return its response or raise its error. Raises Unreachable on timeout."""
         try:
             channel = await self._context.peers.reach(node)
+            unused = [(UNUSED_PARAMETERS_KEY, names)] if (names := unused_parameters.get()) else []
             return await getattr(stub(channel), method)(
-                request, timeout=timeout_s, metadata=(*forwarded(), *forwarded_key())
+                request, timeout=timeout_s, metadata=(*forwarded(), *forwarded_key(), *unused)
             )
         except grpc.aio.AioRpcError as error:
             raise unreachable(error, node) from error

@@ -37,8 +37,10 @@ def to_message(file: GuestFile, seen: ObservedState | pb.Guest | None, *, is_ha_
     )
     config = file.config
     # The last value of a repeated key wins, as in the config's own mapping, which scans for each key.
-    settings = dict(effective(config).pairs())
+    pairs = effective(config).pairs()
+    settings = dict(pairs)
     guest.config.update(settings)
+    guest.lxc_settings.extend(f"{key}: {value}" for key, value in pairs if key.startswith("lxc."))
     if description := config.description:
         guest.config["description"] = description
     guest.display_name = settings.get("name") or settings.get("hostname") or ""

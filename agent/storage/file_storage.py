@@ -236,7 +236,8 @@ class FileStorage(FileContent, Annotations):
         name, size = volume.name, 0
         if stat.S_ISREG(found.st_mode):
             size = found.st_size
-            if volume.format in (ImageFormat.qcow2, ImageFormat.vmdk):
+            # Clients compare the size of a file for import with that of its source.
+            if volume.format in (ImageFormat.qcow2, ImageFormat.vmdk) and volume.content is not Content.imported:
                 size, backing = images.read_header(path, volume.format)
                 below = chains.backing_files(path) if backing and volume.vmid else []
                 base = next((one for one in below if not parse_layer(one.name)), None)

@@ -6,7 +6,7 @@ Other packages supply the task bodies. This package does not depend on guests, s
 from kvorum.upid import Upid
 
 from .filters import TaskFilter, TaskOutcome
-from .handle import TaskHandle, current_task, fail, warn
+from .handle import TaskHandle, current_task, fail, notice, report_problem, unused_parameters, warn
 from .idempotency import IdempotencyKey
 from .inline import undoing
 from .record import RetentionLimits, TaskRecord, TaskState, UndoStep, Waiting
@@ -29,6 +29,9 @@ __all__ = [
     "Waiting",
     "current_task",
     "fail",
+    "notice",
+    "report_problem",
     "undoing",
+    "unused_parameters",
     "warn",
 ]

@@ -1,8 +1,11 @@
 """The handle that a task body uses to log, report progress and register undo steps."""
 
 import logging
+import re
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Protocol
+
+from kvorum.config.problems import Problem
 
 from .record import Undo, UndoStep, Waiting
 
@@ -45,6 +48,9 @@ class TaskHandle(Protocol):
 
 
 _current: ContextVar[TaskHandle | None] = ContextVar("kvorum_task", default=None)
+# The parameters of the current request that have no effect, separated by commas. Its task reports them.
+unused_parameters: ContextVar[str] = ContextVar("kvorum_unused_parameters", default="")
+_UNUSED_MAX = 20
 
 
 def current_task() -> TaskHandle | None:
@@ -60,6 +66,25 @@ def warn(text: str) -> None:
         logging.getLogger(__name__).warning("%s", text)
 
 
+def notice(text: str, handle: TaskHandle | None = None) -> None:
+    """Log something harmless, such as a setting without effect, to `handle` or the current task.
+
+    Unlike a warning it leaves the status `OK`, which is the only one that many clients count as success.
+    """
+    if handle := handle or current_task():
+        handle.log(f"NOTICE: {text}")
+    else:
+        logging.getLogger(__name__).info("%s", text)
+
+
+def report_problem(problem: Problem, handle: TaskHandle) -> None:
+    """Log a config file's problem as a notice or a warning."""
+    if problem.is_notice:
+        notice(str(problem), handle)
+    else:
+        handle.warn(str(problem))
+
+
 def fail(text: str) -> None:
     """Make the current task end as failed, without interrupting it or undoing its work."""
     if isinstance(handle := current_task(), LiveHandle):
@@ -71,6 +96,9 @@ def fail(text: str) -> None:
 def run_as(handle: TaskHandle) -> None:
     """Set the current task's handle. No reset is needed because each task body has its own context."""
     _current.set(handle)
+    for name in re.findall(r"[\w-]{1,40}", unused_parameters.get())[:_UNUSED_MAX]:
+        notice(f"parameter {name} has no effect", handle)
+    unused_parameters.set("")
 
 
 class LiveHandle:

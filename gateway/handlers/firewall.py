@@ -135,7 +135,7 @@ def _entries(path: str, template: str, noun: str, key: str, fields: Mapping[str,
     def section(call: Call) -> str:
         return template.format_map(call.parameters)
 
-    def row(entry: Entry, position: int, version: int) -> Value:
+    def row(entry: Entry, position: int | str, version: int) -> Value:
         found: dict[str, Value] = {
             name: int(value) if name in ("enable", "nomatch") else value for name, value in entry.fields.items()
         }
@@ -146,7 +146,9 @@ def _entries(path: str, template: str, noun: str, key: str, fields: Mapping[str,
     async def read(call: Call) -> Value:
         file, found = await _load(call)
         if call.has(key):
-            return row(file.find(section(call), str(call.parameters[key])), call.integer("pos"), found.version)
+            # Proxmox VE returns the position of a single rule as a string, and the bpg provider accepts nothing else.
+            wanted = str(call.parameters[key])
+            return row(file.find(section(call), wanted), wanted, found.version)
         return [row(entry, number, found.version) for number, entry in enumerate(file.entries(section(call)))]
 
     def create(call: Call) -> dict[str, object]:

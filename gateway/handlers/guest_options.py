@@ -1,17 +1,22 @@
 """REST parameters and responses for guest settings, derived from the option registry. The agent validates values."""
 
+import re
 from collections.abc import Mapping
 
 from gateway import option_schemas
 from gateway.call import Call
 from gateway.operation import Operation
 from gateway.parameters import as_settings
-from gateway.schema import Value, find, number, record, text
+from gateway.schema import Value, find, many, number, record, text
 from kvorum.config import options
+from kvorum.config.guest import VM_DISK_KEY
 from kvorum.config.options import Option
 
 _KINDS = {"qemu": "vm", "lxc": "ct"}
 _SNAPTIME = Option("snaptime", "integer", "")
+# Proxmox VE returns these as strings, and Telmate's library accepts nothing else.
+_NUMBERS_AS_TEXT = {("lxc", "cpulimit")}
+_OLD_BURST_LENGTH = re.compile(r"(?<=,)((?:bps|iops)_(?:rd|wr))_length=")
 
 
 def _public(kind: str) -> dict[str, Option]:
@@ -27,10 +32,11 @@ CONFIGS = {
             **{
                 name: number(one.description, optional=True)
                 for name, one in _public(kind).items()
-                if one.type == "number"
+                if one.type == "number" and (kind, name) not in _NUMBERS_AS_TEXT
             },
             "digest": text(),
             "lock": text(optional=True),
+            "lxc": many(many(text()), "A container's raw LXC settings, as pairs of key and value", optional=True),
         },
         is_open=True,
     )
@@ -43,6 +49,8 @@ def request_settings(call: Call, kind: str) -> dict[str, str]:
     settings = as_settings(call.parameters, [name for name in call.parameters if find(SETTINGS[kind], name)])
     if call.has("cdrom"):
         settings["ide2"] = f"{call.text('cdrom').replace(',media=cdrom', '')},media=cdrom"
+    for key in filter(VM_DISK_KEY.fullmatch, settings):
+        settings[key] = _OLD_BURST_LENGTH.sub(r"\1_max_length=", re.sub("(^|,)volume=", r"\1file=", settings[key]))
     return settings
 
 
@@ -51,6 +59,11 @@ def config_response(config: Mapping[str, str], kind: str) -> dict[str, Value]:
 
 
 def typed_value(kind: str, key: str, value: str) -> Value:
+    if key == "description":
+        # The bpg provider expects this difference, and would otherwise report a change in every plan.
+        return value.rstrip("\n") + "\n" if kind == "lxc" else value.rstrip()
+    if (kind, key) in _NUMBERS_AS_TEXT:
+        return value
     return option_schemas.typed_value(_SNAPTIME if key == "snaptime" else options.find(_KINDS[kind], key), value)
 
 

@@ -3,6 +3,7 @@
 Power operations are in `gateway.handlers.power`.
 """
 
+import re
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any
@@ -25,15 +26,20 @@ from gateway.operation import HandlingNode, Operation
 from gateway.rpc_operation import ask_guest
 from gateway.schema import NULL, Schema, Value, flag, integer, many, number, record, text, words
 from kvorum.client.guests import current_settings
+from kvorum.config.guest import CONTAINER_VOLUME_KEY, VM_DISK_KEY
+from kvorum.config.options import is_enabled
 from kvorum.errors import AlreadyExists
 from kvorum.ids import node_resource
 from kvorum.v1 import guest_pb2 as pb
 from kvorum.v1.guest_pb2_grpc import GuestServiceStub
 from kvorum.v1.snapshot_pb2 import GetSnapshotRequest
 from kvorum.v1.snapshot_pb2_grpc import SnapshotServiceStub
+from kvorum.v1.task_pb2 import WaitTaskRequest
+from kvorum.v1.task_pb2_grpc import TaskServiceStub
 
-# Root volume size for a container created with `storage` but no `rootfs`, as in Proxmox VE.
+# Root volume size for a container created without `rootfs`, as in Proxmox VE.
 DEFAULT_ROOT_GIB = "4"
+_BARE_SIZE = re.compile(r"((?:^|,)(?:volume=|file=)?)([0-9]+(?:\.[0-9]+)?)(?=,|$)")
 
 GuestHandler = Callable[[Call, str], Awaitable[Value]]
 
@@ -67,7 +73,8 @@ async def show_config(call: Call, kind: str) -> Value:
         return await snapshot_config(call, kind, call.text("snapshot"))
     guest = await find(call, kind, view=pb.GUEST_VIEW_BASIC)
     config = current_settings(guest) if call.flag("current") else guest.config
-    return {**config_response(config, kind), "digest": digest_of(guest.version)}
+    raw = {"lxc": [line.split(": ", 1) for line in guest.lxc_settings]} if guest.lxc_settings else {}
+    return {**config_response(config, kind), **raw, "digest": digest_of(guest.version)}
 
 
 async def show_pending(call: Call, kind: str) -> Value:
@@ -98,8 +105,8 @@ async def create(call: Call, kind: str) -> Value:
     if call.flag("force"):
         raise invalid_parameters({"force": "overwriting an existing guest is not supported; delete it first"})
     settings = request_settings(call, kind)
-    if kind == "lxc" and ":" not in settings.get("rootfs", "") and call.has("storage"):
-        settings["rootfs"] = f"{call.text('storage')}:{settings.get('rootfs', DEFAULT_ROOT_GIB)}"
+    if storage := call.text("storage") or ("local" if call.has("ostemplate") else ""):
+        settings = _with_storage({"rootfs": DEFAULT_ROOT_GIB, **settings} if kind == "lxc" else settings, storage)
     request = pb.CreateGuestRequest(
         vmid=vmid,
         kind=KINDS[kind],
@@ -116,6 +123,16 @@ async def create(call: Call, kind: str) -> Value:
     except AlreadyExists as error:
         raise already_exists(kind, vmid, error) from error
     return answer.task
+
+
+def _with_storage(settings: dict[str, str], storage: str) -> dict[str, str]:
+    """Name the storage in each disk that gives only a size."""
+    return {
+        key: _BARE_SIZE.sub(lambda match: f"{match[1]}{storage}:{match[2]}", value, count=1)
+        if VM_DISK_KEY.fullmatch(key) or CONTAINER_VOLUME_KEY.fullmatch(key)
+        else value
+        for key, value in settings.items()
+    }
 
 
 async def change(call: Call, kind: str) -> Value:
@@ -143,7 +160,20 @@ async def _change(call: Call, kind: str, *, in_background: bool) -> Value:
     return answer.task if in_background else None
 
 
+async def _stop_for_deletion(call: Call, kind: str) -> None:
+    """Stop a running container, unless its deletion is going to be refused for another reason."""
+    await call.require(f"/vms/{call.integer('vmid')}", "VM.Allocate")
+    guest = await find(call, kind)
+    is_kept = guest.lock or is_enabled(guest.config, "protection") or (guest.ha_managed and not call.flag("purge"))
+    if not is_kept and guest.state in (pb.GUEST_STATE_RUNNING, pb.GUEST_STATE_PAUSED):
+        upid = (await call_guest_rpc(call, kind, "StopGuest", pb.StopGuestRequest())).task
+        if error := (await call.agent.ask(TaskServiceStub, "WaitTask", WaitTaskRequest(upid=upid))).task.error:
+            raise ApiError(500, error)
+
+
 async def delete(call: Call, kind: str) -> Value:
+    if kind == "lxc" and call.flag("force"):
+        await _stop_for_deletion(call, kind)
     request = pb.DeleteGuestRequest(purge=call.flag("purge"), free_unreferenced=call.flag("destroy-unreferenced-disks"))
     answer: pb.DeleteGuestResponse = await call_guest_rpc(call, kind, "DeleteGuest", request)
     return answer.task
@@ -227,7 +257,8 @@ def _rows(kind: str) -> tuple[Operation, ...]:
         operation("DELETE", "", kind, delete, f"Delete a {word} and its volumes",
                   rpc="GuestService/DeleteGuest", result=TASK,
                   parameters={"purge": flag("Also remove the guest from HA", default=False), "skiplock": flag(optional=True),
-                              "force": flag(optional=True), "destroy-unreferenced-disks": flag(optional=True)}),
+                              "force": flag("Stop a running container first", optional=True),
+                              "destroy-unreferenced-disks": flag(optional=True)}),
         operation("GET", "/pending", kind, show_pending, f"List a {word}'s current and pending settings",
                   rpc="GuestService/GetGuest", result=_ANY_PENDING),
     ]  # fmt: skip

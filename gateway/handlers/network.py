@@ -58,11 +58,13 @@ _DETAILS = {
     "ovs_bridge": _text("Bridge of an Open vSwitch port"),
     "ovs_ports": _text("Ports of an Open vSwitch bridge"),
     "ovs_bonds": _text("Members of an Open vSwitch bond"),
-    "ovs_tag": _integer("VLAN of an Open vSwitch port"),
+    "ovs_tag": _text("VLAN of an Open vSwitch port"),
     "ovs_options": _text("Other Open vSwitch settings"),
     "options": many(text(), "Other lines of the stanza", optional=True),
     "options6": many(text(), "Other lines of the IPv6 stanza", optional=True),
 }
+# Proxmox VE returns these numbers as strings, and its Go clients accept nothing else.
+_RETURNED = _SETTINGS | _DETAILS | {key: _text(_SETTINGS[key].description) for key in ("mtu", "vlan-id", "netmask6")}
 
 
 async def _ask(call: Call, method: str, **fields: Any) -> Any:
@@ -86,12 +88,12 @@ async def _rows(call: Call) -> dict[str, dict[str, Value]]:
 
 
 def _configured_row(one: pb.HostInterface, live: dict[str, Value]) -> dict[str, Value]:
-    row = typed({**one.details, **one.settings}, _SETTINGS | _DETAILS)
+    row = typed({**one.details, **one.settings}, _RETURNED)
     row |= {key: list(lines) for key, lines in (("options", one.options), ("options6", one.options6)) if lines}
     row["families"] = ["inet"] if row["method6"] == "manual" else ["inet", "inet6"]
-    # The kernel supplies what the file leaves open.
+    # The kernel supplies dynamic addresses, but not the MTU: Terraform would take that for a change.
     dynamic = [suffix for suffix in ("", "6") if row[f"method{suffix}"] in ("dhcp", "auto")]
-    kept = ["mtu", *(key + suffix for key in ("cidr", "address", "netmask", "gateway") for suffix in dynamic)]
+    kept = [key + suffix for key in ("cidr", "address", "netmask", "gateway") for suffix in dynamic]
     row |= {"iface": one.name, "active": int(one.active), "exists": int(bool(live))}
     if row["type"] == "bridge":
         row.setdefault("bridge_ports", "")
@@ -108,7 +110,7 @@ def _live_row(one: node_pb2.NetworkInterface) -> dict[str, Value]:
         row[f"method{suffix}"] = "static" if cidr else "manual"
         if cidr:
             address = ip_interface(cidr)
-            mask = str(address.network.prefixlen) if family == "inet" else address.network.prefixlen
+            mask = str(address.network.prefixlen)
             row |= {f"address{suffix}": str(address.ip), f"netmask{suffix}": mask, f"cidr{suffix}": cidr}
             families.append(family)
         if gateway:
@@ -116,8 +118,8 @@ def _live_row(one: node_pb2.NetworkInterface) -> dict[str, Value]:
     if one.type in ("bridge", "bond"):
         row["bridge_ports" if one.type == "bridge" else "slaves"] = " ".join(one.ports)
     if one.vlan_id:
-        row |= {"vlan-id": one.vlan_id, "vlan-raw-device": one.vlan_device}
-    return row | {"families": families or ["inet"], "mtu": one.mtu}
+        row |= {"vlan-id": str(one.vlan_id), "vlan-raw-device": one.vlan_device}
+    return row | {"families": families or ["inet"], "mtu": str(one.mtu)}
 
 
 async def _list(call: Call) -> Value:
@@ -156,7 +158,7 @@ _SERVERS = {f"dns{number}": _text("Name server") for number in (1, 2, 3)}
 _on_node = partial(Operation, place=HandlingNode.named)
 
 # fmt: off
-_INTERFACE = record({**_SETTINGS, **_DETAILS, "iface": text(), "type": text(), "active": flag(), "exists": flag(),
+_INTERFACE = record({**_RETURNED, "iface": text(), "type": text(), "active": flag(), "exists": flag(),
                      "families": many(text()), "locked": _text("Why the interface cannot be edited")})
 
 OPERATIONS = (

@@ -126,13 +126,13 @@ async def _delete(kind: str, call: Call) -> None:
 
 async def _ipams(call: Call) -> Value:
     await _ask(call, "ListSdnObjects")
-    return [{"ipam": "pve", "type": "pve"}]
+    return [{"ipam": "pve", "type": "pve"}] if call.text("type") in ("", "pve") else []
 
 
 async def _addresses(call: Call) -> Value:
     return [
         {**_place(one.name), "subnet": one.subnet, "ip": one.ip}
-        | {key: value for key, value in (("mac", one.mac.upper()), ("vmid", one.vmid)) if value}
+        | {key: value for key, value in (("mac", one.mac.upper()), ("vmid", str(one.vmid or ""))) if value}
         for one in (await _ask(call, "ListSdnAddresses")).addresses
     ]
 
@@ -216,10 +216,11 @@ OPERATIONS = (
     _operation(f"PUT {_IPS}", "Change the address of a MAC address", _reserve, "ReserveSdnAddress",
                _ADDRESS | {"vmid": _integer("Guest that owns the address", minimum=100, maximum=999_999_999)}),
     _operation(f"DELETE {_IPS}", "Free an address", _release, "ReleaseSdnAddress", _ADDRESS),
-    _operation("GET /cluster/sdn/ipams", "List address databases", _ipams, "ListSdnObjects", {}, result=_texts("ipam", "type")),
+    _operation("GET /cluster/sdn/ipams", "List address databases", _ipams, "ListSdnObjects", {"type": _text("Filter by type")},
+               result=_texts("ipam", "type")),
     _operation("GET /cluster/sdn/ipams/{ipam}/status", "List addresses", _addresses, "ListSdnAddresses",
                {"ipam": text("Address database", choices=("pve",))},
-               result=_texts("zone", "vnet", "subnet", "ip", mac=_text(), vmid=_integer())),
+               result=_texts("zone", "vnet", "subnet", "ip", mac=_text(), vmid=_text())),
     _operation("GET /cluster/sdn/status", "Get the state of all vnets", _vnet_status, "GetSdnStatus", {}, result=_STATUS),
     _operation("GET /nodes/{node}/sdn/zones", "Get the state of a node's zones", _zone_status, "GetSdnStatus",
                NODE_PATH, result=_texts("zone", "status")),

@@ -5,7 +5,7 @@ from typing import Any
 
 from gateway.call import Call
 from gateway.errors import ApiError, invalid_parameters
-from gateway.handlers.shared_parameters import TYPES, name_of
+from gateway.handlers.shared_parameters import STATES, TYPES, name_of
 from gateway.operation import Operation
 from gateway.schema import NULL, Schema, Value, flag, integer, many, record, text, words
 from kvorum.v1 import access_pb2 as pb
@@ -38,8 +38,14 @@ async def show_user(call: Call) -> Value:
     return {**_user(user), "groups": list(user.groups), "tokens": tokens}
 
 
+def _refuse_keys(call: Call) -> None:
+    # Clients send back the `x` that marks a user with a second factor.
+    if call.text("keys") not in ("", "x"):
+        raise invalid_parameters({"keys": "not supported: add second factors under /access/tfa"})
+
+
 async def create_user(call: Call) -> Value:
-    call.refuse("keys")
+    _refuse_keys(call)
     request = pb.CreateUserRequest(
         user=call.text("userid"), password=call.text("password"), groups=call.words("groups"), **_user_fields(call)
     )
@@ -48,7 +54,7 @@ async def create_user(call: Call) -> Value:
 
 
 async def change_user(call: Call) -> Value:
-    call.refuse("keys")
+    _refuse_keys(call)
     request = pb.UpdateUserRequest(user=call.text("userid"), **_user_fields(call))
     if call.has("groups"):
         request.groups.extend(call.words("groups"))
@@ -266,8 +272,10 @@ async def _pool(call: Call) -> Row:
     for guest in seen.guests:
         kind = TYPES[guest.kind]
         if guest.vmid in pool.vmids and wanted in ("", kind):
-            node, name = name_of(guest.node), guest.display_name
-            members.append({"id": f"{kind}/{guest.vmid}", "type": kind, "vmid": guest.vmid, "node": node, "name": name})
+            row = {"id": f"{kind}/{guest.vmid}", "type": kind, "vmid": guest.vmid, "node": name_of(guest.node)}
+            members.append(
+                row | {"name": guest.display_name, "status": STATES[guest.state], "template": int(guest.template)}
+            )
     for one in seen.storages:
         if one.storage in pool.storages and wanted in ("", "storage"):
             node = name_of(one.node)

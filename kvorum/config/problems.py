@@ -2,7 +2,7 @@
 
 import difflib
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from kvorum.errors import ConfigError
 
@@ -21,6 +21,8 @@ class Problem:
     cause: str
     entry: str = ""
     is_warning: bool = False
+    # A warning about a valid setting that has no effect.
+    is_notice: bool = field(default=False, compare=False)
 
     def __str__(self) -> str:
         location = ":".join(str(part) for part in (self.path, self.line) if part)

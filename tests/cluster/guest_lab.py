@@ -47,7 +47,8 @@ def client_of(node: Node) -> kvorum.Client:
 
 def micro(storage: str, **more: str) -> dict[str, str]:
     """Settings of a micro VM whose disk is a raw copy of the micro image on that storage."""
-    return {**MICRO, "scsi0": f"{storage}:0,import-from=/srv/shared/images/micro.raw,format=raw", **more}
+    disk = f"{storage}:0,import-from=/srv/shared/images/micro.raw,format=raw"
+    return {**MICRO, "scsi0": disk, "boot": "order=scsi0", **more}
 
 
 def state(client: kvorum.Client, vmid: int) -> str:

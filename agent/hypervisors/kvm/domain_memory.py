@@ -56,12 +56,19 @@ def memory(config: GuestConfig, notes: list[str]) -> list[Element]:
         notes.append("balloon: ignored, because the minimum is larger than memory")
     if _is_pinned(config) and _balloon_mib(config):
         notes.append("balloon: memory cannot be reclaimed from a VM with PCI passthrough or huge pages")
+    backing = []
     if "hugepages" in config:
         size = settings.choice(config["hugepages"], ("2", "1024", "any"), field="hugepages", name="page size")
         pages = [] if size == "any" else [element("page", {"size": size, "unit": "MiB"})]
         # Debian mounts hugetlbfs only for the default page size. A memfd needs no mount.
-        source = [element("source", {"type": "memfd"})] if size == "1024" else []
-        found.append(element("memoryBacking", {}, element("hugepages", {}, *pages), *source))
+        backing += [
+            element("hugepages", {}, *pages),
+            *([element("source", {"type": "memfd"})] if size == "1024" else []),
+        ]
+    if not parse_bool(config.get("allow-ksm", "1"), field="allow-ksm"):
+        backing.append(element("nosharepages"))
+    if backing:
+        found.append(element("memoryBacking", {}, *backing))
     if not _has_numa(config):
         notes += [f"numa{number}: ignored without 'numa: 1'" for number in config.numbered("numa")]
     elif bindings := _bindings(config):

@@ -7,6 +7,7 @@ from agent.hypervisors.bridges import DEFAULT_MTU, Bridge, guest_mtu
 from agent.hypervisors.capabilities import Nic, tap_name
 from agent.hypervisors.driver import Guest
 from kvorum.config.guest import GuestConfig
+from kvorum.config.options.vm import NIC_MODELS as MODELS
 from kvorum.config.properties import parse_bool, parse_int, parse_properties
 from kvorum.errors import ConfigError, Unsupported
 from kvorum.ids import Vmid
@@ -14,7 +15,6 @@ from kvorum.ids import Vmid
 from . import pci_layout, settings
 from .elements import Element, element
 
-MODELS = ("virtio", "e1000", "e1000e", "rtl8139", "vmxnet3", "ne2k_pci", "pcnet", "i82551", "i82557b", "i82559er")
 _MAC = re.compile(r"(?:[0-9A-Fa-f]{2}:){5}[0-9A-Fa-f]{2}")
 _BRIDGE = re.compile(r"[A-Za-z0-9_.-]{1,15}")
 # The OUI that Proxmox VE uses for generated MAC addresses.

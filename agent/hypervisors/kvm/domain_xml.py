@@ -71,6 +71,8 @@ class Domain:
     xml: str
     # Config keys and options that have no effect, each with the reason.
     notes: tuple[str, ...] = field(default=())
+    # The notes about something that can harm the guest, such as lost UEFI settings.
+    warnings: tuple[str, ...] = ()
 
 
 def domain_xml(guest: Guest, host: KvmHost) -> str:
@@ -87,6 +89,7 @@ def describe(guest: Guest, host: KvmHost) -> Domain:
         _printable(guest.config[key], key=key)
     config = guest.config
     notes: list[str] = []
+    warnings: list[str] = []
     if config.get("arch", "x86_64") != "x86_64":
         raise Unsupported(f"arch: {config['arch']} guests are not supported", remedy="use an x86_64 guest")
     accel = "tcg" if not parse_bool(config.get("kvm", "1"), field="kvm") else host.accel
@@ -106,12 +109,12 @@ def describe(guest: Guest, host: KvmHost) -> Domain:
         element("name", text=domain_name(guest.vmid)),
         element("uuid", text=str(domain_uuid(guest.vmid, config, cluster=host.cluster))),
         element("title", text=config["name"]) if config.get("name") else None,
-        _generation_id(config, notes),
+        _generation_id(config, warnings),
         *domain_memory.memory(config, notes),
         *_vcpus(config),
         *_iothreads(devices),
         *tuning(config, has_cgroup=host.has_cpu_cgroup, notes=notes),
-        *_firmware(config, domain_firmware.loader(guest, temporary_nvram(guest.vmid, host), notes)),
+        *_firmware(config, domain_firmware.loader(guest, temporary_nvram(guest.vmid, host), warnings)),
         _features(config, accel=accel, tb_cache_mib=host.tb_cache_mib, notes=notes),
         processor,
         _clock(config, accel=accel),
@@ -123,7 +126,7 @@ def describe(guest: Guest, host: KvmHost) -> Domain:
         _arguments(config),
     ]
     root.extend([child for child in children if child is not None])
-    return Domain(etree.tostring(root, pretty_print=True, encoding="unicode"), tuple(notes))
+    return Domain(etree.tostring(root, pretty_print=True, encoding="unicode"), (*warnings, *notes), tuple(warnings))
 
 
 def domain_name(vmid: Vmid) -> str:

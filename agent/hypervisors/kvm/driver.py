@@ -27,7 +27,7 @@ from agent.hypervisors.bridges import read_bridges
 from agent.hypervisors.capabilities import NicHook
 from agent.hypervisors.counters import UsageCounters, from_domain_stats
 from agent.hypervisors.driver import STOPPED, Guest, ObservedState, Permit, RunState
-from agent.tasks import warn
+from agent.tasks import notice, warn
 from kvorum.config.start_timeout import start_timeout_s
 from kvorum.errors import KvorumError, Locked, NotFound, Refused, Timeout, Unreachable
 from kvorum.ids import Vmid
@@ -216,7 +216,7 @@ class KvmDriver(KvmHotplug, KvmBalloon, KvmBlockJobs, KvmSnapshots):
         bridges = read_bridges(guest.config.numbered("net").values())
         domain = describe(guest, replace(self.host, bridges=bridges))
         for note in domain.notes:
-            warn(note)
+            (warn if note in domain.warnings else notice)(note)
         if guest.vmid in await self._processes():
             raise Refused(f"guest {guest.vmid} is already running", remedy="stop it first")
         for volume in guest.volumes:

@@ -76,10 +76,9 @@ def config_problems(kind: str, config: GuestConfig, path: str = "") -> list[Prob
                 problems.append(Problem(path, line.number, cause, key, is_warning=True))
             else:
                 is_harmless = option.change == "immediate" or option.support == IGNORED
-                problems += [
-                    Problem(path, line.number, one.message, key, is_harmless or one.kind not in ("invalid", "refused"))
-                    for one in findings(option, key, line.value)
-                ]
+                for one in findings(option, key, line.value):
+                    is_warning = is_harmless or one.kind not in ("invalid", "refused")
+                    problems.append(Problem(path, line.number, one.message, key, is_warning, one.kind == "ignored"))
     return sorted(problems)
 
 

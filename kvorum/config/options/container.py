@@ -4,7 +4,7 @@ from functools import partial
 
 from . import formats
 from .common import COMMON, DNS_HINT, DNS_NAME, MAC, MAC_HINT, MAX_MEMORY_MIB, MIB_HINT, NIC, VOLUME
-from .model import CPU, DISK, GENERAL, HARDWARE, IGNORED, MEMORY, NETWORK, Option  # noqa: F401 - HARDWARE is a released name
+from .model import CPU, DISK, GENERAL, HARDWARE, IGNORED, MEMORY, NETWORK, REFUSED, Option  # noqa: F401 - HARDWARE is a released name
 
 # fmt: off
 _MOUNT = (
@@ -14,6 +14,9 @@ _MOUNT = (
            pattern=formats.list_of("|".join(formats.MOUNT_OPTIONS)), hint=", ".join(formats.MOUNT_OPTIONS)),
     Option("acl", "boolean", "Enable POSIX ACLs.", default="1", support=IGNORED),
     Option("quota", "boolean", "Enable user quotas.", default="0", support=IGNORED),
+    Option("keepattrs", "boolean", "Give the volume the owner and mode of the directory that it covers.", default="0",
+           support=IGNORED),
+    Option("idmap", "string", "User and group mapping of this mount.", support=REFUSED, reason="use lxc.idmap"),
 )
 CONTAINER_OPTIONS = (
     *COMMON,
@@ -48,6 +51,8 @@ CONTAINER_OPTIONS = (
                check=partial(formats.address, 6, words=("auto", "dhcp", "manual"))),
         Option("gw6", "string", "IPv6 gateway.", check=partial(formats.address, 6), tolerant=True),
         *NIC,
+        Option("host-managed", "boolean", "Let the node configure the addresses.", default="0", support=IGNORED,
+               reason="the container's own network files are written"),
         Option("rate", "number", "Rate limit in MB/s.", minimum=0),
     )),
     Option("features", "properties", "Extra kernel features. In an unprivileged container, nesting needs only VM.Allocate.",

@@ -9,7 +9,10 @@ from . import formats
 from .common import COMMON, DNS_HINT, DNS_NAME, MAC, MAC_HINT, MAX_MEMORY_MIB, MIB_HINT, NIC, VOLUME
 from .model import CLOUDINIT, CPU, DISK, GENERAL, HARDWARE, IGNORED, MEMORY, NETWORK, REFUSED, Option
 
-NIC_MODELS = ("virtio", "e1000", "e1000e", "rtl8139", "vmxnet3", "ne2k_pci", "pcnet", "i82551", "i82557b", "i82559er")
+NIC_MODELS = (
+    *("virtio", "e1000", "e1000e", "rtl8139", "vmxnet3", "ne2k_pci", "pcnet", "i82551", "i82557b", "i82559er"),
+    *("e1000-82540em", "e1000-82544gc", "e1000-82545em"),
+)
 _DIRECTIONS = {"": "Total", "_rd": "Read", "_wr": "Write"}
 
 # fmt: off
@@ -59,7 +62,8 @@ _STORAGE = (
            choices=("lsi", "lsi53c810", "megasas", "pvscsi", "virtio-scsi-pci", "virtio-scsi-single")),
     Option("boot", "properties", "Boot order.", privilege=DISK, default_key="legacy", properties=(
         Option("order", "string", "Devices, such as scsi0;ide2;net0."),
-        Option("legacy", "string", "Letters for disk (c), CD (d) and network (n)."),
+        Option("legacy", "string", "Letters for disk (c), CD (d) and network (n).", pattern="[acdn]{1,4}",
+               hint="order=DEVICE;DEVICE, such as order=scsi0;ide2, or letters such as cdn", tolerant=True),
     )),
     Option("bootdisk", "string", "The disk for a legacy boot order.", privilege=DISK),
     Option("vmstatestorage", "string", "Storage for saved RAM.", privilege=DISK, change="immediate"),
@@ -99,6 +103,8 @@ _COMPUTE = (
            properties=(Option("current", "integer", "RAM in MiB.", minimum=1, maximum=MAX_MEMORY_MIB, hint=MIB_HINT),)),
     Option("balloon", "integer", "Minimum RAM in MiB for ballooning; 0 removes the balloon device.", minimum=0,
            maximum=MAX_MEMORY_MIB, hint=MIB_HINT, privilege=MEMORY, change="live"),
+    Option("allow-ksm", "boolean", "Let the node merge memory pages that are identical to other guests'.", default="1",
+           privilege=MEMORY),
     Option("shares", "integer", "Weight for automatic ballooning; 0 keeps the VM at its minimum.", default="1000",
            minimum=0, maximum=50_000, privilege=MEMORY, change="immediate"),
 )
@@ -111,6 +117,7 @@ _DEVICES = (
         *NIC,
         Option("queues", "integer", "Number of packet queues.", minimum=0, maximum=64),
         Option("rate", "number", "Rate limit in MB/s.", minimum=0),
+        Option("host-tunnel", "boolean", "Offload UDP tunnel segmentation to the host.", default="0", support=IGNORED),
     )),
     Option("arch", "string", "CPU architecture.", default="x86_64", privilege=HARDWARE, restricted=True, support=REFUSED),
     Option("bios", "string", "Firmware.", default="seabios", choices=("seabios", "ovmf"), privilege=GENERAL),
@@ -120,6 +127,7 @@ _DEVICES = (
         *(Option(f"enable-{state}", "boolean", f"Let the guest suspend itself to {place}.")
           for state, place in (("s3", "RAM"), ("s4", "disk"))),
         Option("viommu", "string", "Virtual IOMMU.", choices=("intel", "virtio"), support=IGNORED),
+        Option("aw-bits", "number", "Address width of the virtual IOMMU.", minimum=32, maximum=64, support=IGNORED),
     )),
     Option("acpi", "boolean", "Enable ACPI.", default="1", privilege=HARDWARE),
     Option("kvm", "boolean", "Use hardware virtualisation.", default="1", privilege=HARDWARE),

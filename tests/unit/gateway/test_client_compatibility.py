@@ -1,10 +1,16 @@
 """Details of requests and responses that Proxmox VE clients rely on."""
 
+import re
+
 import pytest
 
+from agent.hypervisors.kvm.errors import translate
+from gateway.client_errors import WORDINGS
 from gateway.envelope import ResponseFormat, success
 from gateway.errors import from_error
-from kvorum.errors import InvalidInput
+from gateway.routes import OPERATIONS
+from gateway.unsupported_parameters import UNSUPPORTED
+from kvorum.errors import AlreadyExists, InvalidInput, NotFound, Refused
 from kvorum.v1 import backup_pb2, cluster_pb2, metrics_pb2, task_pb2, volume_pb2
 
 from support.gateway_agent import BY_TOKEN, UPID, FakeAgent, front
@@ -83,3 +89,45 @@ async def test_mapped_parameters_reach_their_request_fields(client, agent):
     await client.ask("POST", "/nodes/n1/lxc/101/status/reboot", data={"timeout": "9"}, headers=BY_TOKEN)
     (request,) = agent.requests("RebootGuest")
     assert (request.name, request.timeout_seconds) == ("nodes/n1/containers/101", 9)
+
+
+def test_every_wording_and_unsupported_parameter_has_a_route():
+    routes = [f"{one.method} {one.path}" for one in OPERATIONS]
+    assert [
+        one for one in (*WORDINGS, *UNSUPPORTED) if not any(re.fullmatch(one.route, route) for route in routes)
+    ] == []
+
+
+AGENT = "GET /nodes/n1/qemu/100/agent/network-get-interfaces"
+
+
+@pytest.mark.parametrize(
+    ("route", "rpc", "error", "start"),
+    [
+        (AGENT, "GetGuestAgentFacts", translate(86, "Guest agent is not responding", subject="guest 100"),
+         "QEMU guest agent is not running"),
+        (AGENT, "GetGuestAgentFacts", translate(42, "Domain not found", subject="guest 100"), "VM 100 is not running"),
+        ("DELETE /pools/a", "DeletePool", NotFound("no such pool 'a'"), "delete pool failed: pool 'a' does not exist"),
+        ("DELETE /pools/a", "DeletePool", Refused("pool 'a' is not empty: it contains 100"),
+         "delete pool failed: pool 'a' is not empty"),
+        ("DELETE /cluster/ha/resources/vm:100", "RemoveHaResource", NotFound("x"), "cannot delete service 'vm:100'"),
+        ("POST /nodes/n1/storage/local/download-url?content=iso&filename=a.iso&url=http://a/", "FetchVolume",
+         AlreadyExists("volume local:iso/a.iso already exists"), "refusing to override existing file"),
+    ],
+)  # fmt: skip
+async def test_errors_start_with_what_clients_match(client, agent, route, rpc, error, start):
+    agent.replies[rpc] = error
+    status, reason, body = await client.ask(*route.split(), headers=BY_TOKEN)
+    assert status == 500 and reason.startswith(start) and body["message"].startswith(start)
+
+
+async def test_numbers_that_go_clients_decode_as_strings(client):
+    rows = (await client.ask("GET", "/nodes/n1/network", headers=BY_TOKEN))[2]["data"]
+    assert {type(row[key]) for row in rows for key in ("mtu", "vlan-id", "netmask6") if key in row} == {str}
+    assert (await client.ask("GET", "/cluster/firewall/rules/0", headers=BY_TOKEN))[2]["data"]["pos"] == "0"
+    assert (await client.ask("GET", "/cluster/firewall/rules", headers=BY_TOKEN))[2]["data"][0]["pos"] == 0
+
+
+async def test_a_user_accepts_only_the_keys_that_clients_send_unasked(client):
+    for keys, status in (("", 200), ("x", 200), ("JBSWY3DP", 400)):
+        assert (await client.ask("PUT", "/access/users/a@pve", data={"keys": keys}, headers=BY_TOKEN))[0] == status

@@ -299,7 +299,7 @@ async def test_update_requires_matching_digest(client: Front, agent: FakeAgent) 
         ("POST", "/cluster/ha/rules", {**NEAR, "nodes": "n1:" + "9" * 5000}, 400),
         ("POST", "/nodes/n1/qemu/100/status/shutdown", {"timeout": "9" * 18}, 400),
         ("POST", "/nodes/n1/qemu/100/migrate", {"target": "n2", "bwlimit": "1e29"}, 400),
-        ("PUT", "/access/users/a@pve", {"keys": "x"}, 501),
+        ("PUT", "/access/users/a@pve", {"keys": "JBSWY3DP"}, 400),
         ("POST", "/cluster/ha/resources", {"sid": "vm:100", "group": "near"}, 501),
     ],
 )  # fmt: skip

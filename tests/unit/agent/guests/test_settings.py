@@ -71,7 +71,7 @@ async def test_an_invalid_container_vlan_is_refused(tmp_path):
 async def test_a_setting_without_effect_is_reported_in_task_and_status(tmp_path, directory, line, warning):
     node = GuestNode(tmp_path, f"memory: 64\n{line}\n", directory)
     await node.run(start_guest, 100)
-    assert f"{node.path}:2: {warning}" in node.handle.lines
+    assert f"{'NOTICE: ' if 'no effect' in warning else ''}{node.path}:2: {warning}" in node.handle.lines
     assert to_message(await node.host.own(100), None, is_ha_managed=False).warnings == [f"{node.path}:2: {warning}"]
     await node.run(stop_guest, 100)
     await node.run(update_guest, 100, {}, [line.partition(":")[0]])
