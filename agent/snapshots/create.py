@@ -5,7 +5,7 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass
 
 from agent.guests.context import OperationContext, resolve_data
-from agent.guests.disk_config import parse_disk, used_disks
+from agent.guests.disk_config import used_disks
 from agent.guests.inventory import GuestFile, GuestKind
 from agent.guests.quiesce import frozen, paused
 from agent.guests.volume_allocation import allocate
@@ -21,7 +21,7 @@ from kvorum.errors import KvorumError, Refused, Unsupported
 from kvorum.ids import Vmid, Volid
 
 from .delete import remove_snapshot
-from .volumes import ram_storage, require_space, require_support, snapshot_volumes
+from .volumes import ram_storage, read_only_images, require_space, require_support, snapshot_volumes
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,9 +42,8 @@ async def check_snapshot(context: OperationContext, file: GuestFile, spec: Snaps
         raise Unsupported("a container's snapshot cannot include RAM")
     storages = await context.storages()
     require_support(file, storages)
-    for key, volid in snapshot_volumes(file.config, file.kind).items():
-        if parse_disk(key, file.config[key]).is_opened_read_only and storages.snapshot_method(volid) == "internal":
-            await context.require_stopped(file, f"snapshotted, because it has opened {key} read-only")
+    for key in read_only_images(file, storages):
+        await context.require_stopped(file, f"snapshotted, because it has opened {key} read-only")
 
 
 async def create_snapshot(context: OperationContext, handle: TaskHandle, vmid: Vmid, spec: SnapshotSpec) -> None:

@@ -14,7 +14,7 @@ from kvorum.config import GuestConfig, snapshots
 from kvorum.errors import KvorumError, Refused
 from kvorum.ids import Vmid, Volid
 
-from .volumes import snapshot_volumes
+from .volumes import read_only_images, snapshot_volumes
 
 
 async def delete_snapshot(
@@ -37,7 +37,14 @@ async def delete_snapshot(
 async def _check_volumes(context: OperationContext, file: GuestFile, name: str) -> None:
     storages, is_running = await context.storages(), (await context.observe(file)).state is not RunState.stopped
     attached = snapshot_volumes(file.config, file.kind).values()
-    for volid in snapshot_volumes(snapshots.find_snapshot(file.config, name), file.kind).values():
+    volids = snapshot_volumes(snapshots.find_snapshot(file.config, name), file.kind).values()
+    for key, volid in read_only_images(file, storages).items():
+        if is_running and volid in volids:
+            raise Refused(
+                f"cannot delete snapshot '{name}': guest {file.vmid} has opened {key} read-only",
+                remedy="shut the VM down first",
+            )
+    for volid in volids:
         await storages.check_delete_snapshot(volid, name, in_use=is_running and volid in attached)
 
 

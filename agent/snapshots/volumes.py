@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Iterable
 
-from agent.guests.disk_config import is_common_content, used_disks
+from agent.guests.disk_config import is_common_content, parse_disk, used_disks
 from agent.guests.inventory import GuestFile, GuestKind
 from agent.storage import Storages
 from kvorum.config.guest import Entries, GuestConfig
@@ -21,6 +21,15 @@ def snapshot_volumes(block: Entries, kind: GuestKind) -> dict[str, Volid]:
     disks = used_disks(GuestConfig(block.lines), kind)
     keys = {one.volid: one.key for one in disks if one.volid and not one.is_cdrom and not is_common_content(one.volid)}
     return {key: volid for volid, key in keys.items()}
+
+
+def read_only_images(file: GuestFile, storages: Storages) -> dict[str, Volid]:
+    """Return the images whose internal snapshots cannot change while the VM runs, by key."""
+    return {
+        key: volid
+        for key, volid in snapshot_volumes(file.config, file.kind).items()
+        if parse_disk(key, file.config[key]).is_opened_read_only and storages.snapshot_method(volid) == "internal"
+    }
 
 
 def require_support(file: GuestFile, storages: Storages) -> None:

@@ -132,3 +132,14 @@ async def test_snapshots_do_not_need_the_storage_of_an_iso(tmp_path):
     assert [one.name for one in node.config().sections] == ["one"]
     await node.run(delete_snapshot, 100, "one")
     assert not node.config().sections
+
+
+@pytest.mark.parametrize("option", ["ro=1", "snapshot=1"])
+async def test_a_snapshot_in_a_read_only_image_stays_whole_while_the_vm_runs(tmp_path, option):
+    node = GuestNode(tmp_path)
+    await node.run(update_guest, 100, {"scsi2": f"local:0.001,format=qcow2,{option}"}, [])
+    await node.run(create_snapshot, 100, SnapshotSpec("one"))
+    node.driver.states[100], before = RunState.running, (node.config().render(), node.files())
+    with pytest.raises(Refused, match="has opened scsi2 read-only"):
+        await node.run(delete_snapshot, 100, "one")
+    assert (node.config().render(), node.files()) == before
