@@ -18,16 +18,19 @@ from agent.tasks import warn
 from kvorum import cluster_links
 from kvorum.errors import ConfigError, KvorumError
 from kvorum.firewall.document import FirewallFile
-from kvorum.firewall.scope import Scope
+from kvorum.firewall.scope import CLUSTER, Scope
 from kvorum.firewall.values import parse_addresses
 from kvorum.ids import Vmid
 from kvorum.node import AGENT_SOCKET, write_atomically
 
 from . import files, other_firewalls
 from .compiler import Compiled, Compiler, Inputs, LastValid, helpers_of
+from .hidden_rules import hidden_rules
 from .kernel import Kernel, read_interfaces
 from .nftables import guest_mark
 from .policy import GuestNic, filtered_nics
+from .resolve import ResolvedFile
+from .rollbacks import record
 
 log = logging.getLogger(__name__)
 
@@ -114,6 +117,21 @@ class Enforcer:
         """Describe the other firewalls that drop guest traffic, if this one makes them see it."""
         found = await other_firewalls.find_conflicts() if self.compiled.nics or self.compiled.vnets else []
         return [f"{conflict}; {other_firewalls.REMEDY}" for conflict in found]
+
+    def unconfirmed(self) -> dict[Scope, float]:
+        """Return the firewalls that have an unconfirmed change, with the seconds until its rollback."""
+        return {scope: max(0, deadline - time.monotonic()) for (scope, _), deadline in self._deadlines.items()}
+
+    def hidden_rules(self, scope: Scope) -> dict[tuple[str, int], int]:
+        """Return `hidden_rules` for a file, with this node's addresses."""
+        inputs = self._inputs
+
+        def resolve(own: Scope, names: ResolvedFile | None) -> ResolvedFile:
+            file = FirewallFile(own, inputs.files.get(own, b""))
+            return ResolvedFile(file, names, local_network=inputs.local_network, sdn=inputs.sdn)
+
+        cluster = resolve(CLUSTER, None)
+        return hidden_rules(cluster if scope == CLUSTER else resolve(scope, cluster))
 
     async def try_sync(self) -> None:
         """Run `sync`, and record a failure in `error`. The loaded rules stay in force."""
@@ -225,4 +243,5 @@ class Enforcer:
         for (scope, _), deadline in self._deadlines.items():
             if now >= deadline:
                 log.warning("%s: rolling back an unconfirmed change", scope.path)
-                await files.roll_back(self._host.store, scope, *rollbacks[scope])
+                if version := await files.roll_back(self._host.store, scope, *rollbacks[scope]):
+                    await record(self._host.store, scope, version, time.time())

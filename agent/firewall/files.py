@@ -185,7 +185,7 @@ async def replace_file(
         raise stale
     if scope in rollbacks:
         # The rollback would silently undo this change too.
-        raise Refused(f"{scope.path} has an unconfirmed change", remedy="confirm it, or wait for its rollback")
+        raise Refused(f"{scope.path} has an unconfirmed change", remedy="confirm or revert it first")
     sdn = await read_sdn_sets(store, [*files.values(), content])
     warnings = await asyncio.to_thread(check_change, files, scope, content, sdn, is_edit=bool(edit))
     if dry_run:
@@ -210,16 +210,28 @@ async def confirm(store: OperationStore, scope: Scope) -> None:
     try:
         await store.delete(scope.path + ROLLBACK_SUFFIX, reason="confirm firewall change")
     except NotFound:
-        raise Refused(
-            f"{scope.path} has no unconfirmed change", remedy="it may have been rolled back; check the rules"
-        ) from None
+        raise _nothing_unconfirmed(scope) from None
 
 
-async def roll_back(store: OperationStore, scope: Scope, rollback: Rollback, version: int) -> None:
-    """Restore the content, unless the change was confirmed or another node has restored it."""
+async def revert(store: OperationStore, scope: Scope) -> None:
+    """Undo an unconfirmed change now. Raises Refused if there is none."""
+    _, rollbacks = await read_all(store)
+    if scope not in rollbacks or not await roll_back(store, scope, *rollbacks[scope]):
+        raise _nothing_unconfirmed(scope)
+
+
+def _nothing_unconfirmed(scope: Scope) -> Refused:
+    return Refused(f"{scope.path} has no unconfirmed change", remedy="it may have been rolled back; check the rules")
+
+
+async def roll_back(store: OperationStore, scope: Scope, rollback: Rollback, version: int) -> int:
+    """Restore the content and return its version, or 0 if the change was confirmed or another node has restored it."""
+    restored = 0
     _, current = await load(store, scope.path, linearizable=True)
     with contextlib.suppress(StaleVersion, NotFound):
         if (await store.get(scope.path + ROLLBACK_SUFFIX)).version == version:
             reason = "roll back an unconfirmed firewall change"
-            await store.write(scope.path, rollback.content, expected_version=current or None, reason=reason)
+            entry = await store.write(scope.path, rollback.content, expected_version=current or None, reason=reason)
+            restored = entry.version
             await store.delete(scope.path + ROLLBACK_SUFFIX, expected_version=version, reason=reason)
+    return restored

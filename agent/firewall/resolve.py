@@ -62,6 +62,8 @@ class ResolvedFile:
             self.sets.setdefault("management", []).append((self.names["local_network"], False))
         self.names |= {f"+{name}": values.most_specific(entries) for name, entries in self.sets.items()}
         self._invalid_sections: set[str] = set()
+        # By section, the rules that each entry expands to.
+        self.expansions: dict[str, list[Directed]] = {}
         self.groups: dict[str, Directed] = {name: self._rules(f"group {name}") for name in file.names("group")}
         self.rules = self._rules("rules")
         self.warnings += self.disabled_errors
@@ -121,7 +123,8 @@ class ResolvedFile:
             if is_enabled and expanded is None:
                 self._invalid_sections.add(section)
                 expanded = self._blocking(entry.fields, f"error in {origin}")
-            rules += expanded if is_enabled and expanded else []
+            self.expansions.setdefault(section, []).append(expanded if is_enabled and expanded else [])
+            rules += self.expansions[section][-1]
             if len(rules) > RULES_MAX:
                 error = InvalidInput(f"more than {RULES_MAX} rules", remedy="combine addresses in IP sets")
                 self.errors.append(self.file.locate(error, entry.number))

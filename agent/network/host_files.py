@@ -3,6 +3,7 @@
 import difflib
 import fcntl
 import glob
+import time
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
@@ -24,6 +25,9 @@ class ReloadStatus(msgspec.Struct):
     # `applying`, `unconfirmed`, `applied` or `failed`.
     phase: str = ""
     messages: list[str] = []
+    # When the phase began, in Unix seconds, and how long an unconfirmed change may wait.
+    time: float = 0
+    confirm_s: float = 0
 
 
 def read(path: Path) -> bytes:
@@ -82,11 +86,12 @@ class HostFiles:
         is_running = self.is_reloading()
         status = msgspec.json.decode(read(self.state / "reload.json") or b"{}", type=ReloadStatus)
         if status.phase in ("applying", "unconfirmed") and not is_running:
-            return ReloadStatus("failed", ["the last network change was interrupted"])
+            return ReloadStatus("failed", ["the last network change was interrupted"], status.time)
         return status
 
-    def report(self, phase: str, *messages: str) -> None:
-        write_atomically(self.state / "reload.json", msgspec.json.encode(ReloadStatus(phase, list(messages))))
+    def report(self, phase: str, *messages: str, confirm_s: float = 0) -> None:
+        status = ReloadStatus(phase, list(messages), time.time(), confirm_s)
+        write_atomically(self.state / "reload.json", msgspec.json.encode(status))
 
     def load(self, *, staged: bool = True) -> HostConfig:
         path = self.staged if staged and self.staged.exists() else self.current

@@ -149,7 +149,7 @@ class Reload:
                 if not self._plan.confirm_s:
                     return
                 deadline = now + self._plan.confirm_s
-                self._files.report("unconfirmed", *warnings)
+                self._files.report("unconfirmed", *warnings, confirm_s=self._plan.confirm_s)
             if deadline is not None and (now > deadline or not self._files.staged.exists()):
                 raise Refused("it was not confirmed")
             await asyncio.sleep(_POLL_S)

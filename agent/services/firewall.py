@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any
 from weakref import WeakValueDictionary
 
-from agent.firewall import edits, files
+from agent.firewall import edits, files, rollbacks
 from agent.firewall.enforcer import Enforcer
 from agent.firewall.kernel import logged_packets
 from agent.firewall.rules import Packet
@@ -117,6 +117,20 @@ class FirewallService(firewall_pb2_grpc.FirewallServiceServicer):
         await files.confirm(self._store, Scope.parse(request.name))
         return pb.ConfirmFirewallResponse()
 
+    async def RevertFirewall(self, request: pb.RevertFirewallRequest, context: Any) -> pb.RevertFirewallResponse:
+        await files.revert(self._store, Scope.parse(request.name))
+        await self._enforcer.try_sync()
+        return pb.RevertFirewallResponse()
+
+    async def ListFirewallRollbacks(self, request: pb.ListFirewallRollbacksRequest, context: Any) -> Any:
+        done = await rollbacks.rolled_back(self._store)
+        found = [pb.FirewallRollback(name=scope.name, time=time) for scope, time in done.items()]
+        for scope, seconds in self._enforcer.unconfirmed().items():
+            # The enforcer may not have seen the confirmation yet.
+            if (await load(self._store, scope.path + files.ROLLBACK_SUFFIX))[1]:
+                found.append(pb.FirewallRollback(name=scope.name, remaining_seconds=seconds))
+        return pb.ListFirewallRollbacksResponse(rollbacks=found)
+
     async def GetFirewallStatus(self, request: pb.GetFirewallStatusRequest, context: Any) -> Any:
         scope = Scope.parse(request.name)
         if response := await self._forward(scope, "GetFirewallStatus", request):
@@ -127,10 +141,16 @@ class FirewallService(firewall_pb2_grpc.FirewallServiceServicer):
         problems = [str(problem) for problem in compiled.problems if problem.path == scope.path]
         problems += self._enforcer.unapplied if scope.level == "node" else []
         _, pending = await load(self._store, scope.path + files.ROLLBACK_SUFFIX)
+        hidden = await asyncio.to_thread(self._enforcer.hidden_rules, scope)
         return pb.GetFirewallStatusResponse(
             active=not inactive,
             problems=filter(None, [self._enforcer.error or inactive, *problems]),
             unconfirmed=bool(pending),
+            datacenter_enabled=not compiled.why_inactive(CLUSTER),
+            hidden_rules=[
+                pb.HiddenFirewallRule(section=section, position=position, hidden_by=by)
+                for (section, position), by in hidden.items()
+            ],
         )
 
     async def ExplainPacket(self, request: pb.ExplainPacketRequest, context: Any) -> Any:

@@ -6,13 +6,14 @@ import asyncio
 from typing import Any
 
 from agent.ha.profile import profiles
-from agent.network import interface_details, links, resolver
+from agent.network import interface_details, links, published, resolver
 from agent.network.host_files import HostFiles, read
 from agent.network.host_network import HostNetwork
 from agent.network.reload import Plan
 from agent.store.edit import load
 from agent.tasks import TaskHandle
 from kvorum.errors import InvalidInput
+from kvorum.ids import node_resource
 from kvorum.v1 import network_pb2 as pb
 from kvorum.v1 import network_pb2_grpc
 
@@ -28,8 +29,9 @@ GRACE_SHARE = 0.25
 
 def register(registry: Registry) -> None:
     network = HostNetwork(HostFiles.of(registry.context.paths))
-    network_pb2_grpc.add_NetworkServiceServicer_to_server(NetworkService(registry, network), registry.server)
-    registry.add_loop("network recovery", network.recover)
+    service = NetworkService(registry, network)
+    network_pb2_grpc.add_NetworkServiceServicer_to_server(service, registry.server)
+    registry.add_loop("network recovery", service.run)
 
 
 class NetworkService(NodeRpcService, network_pb2_grpc.NetworkServiceServicer):
@@ -38,6 +40,21 @@ class NetworkService(NodeRpcService, network_pb2_grpc.NetworkServiceServicer):
     def __init__(self, registry: Registry, network: HostNetwork) -> None:
         super().__init__(registry)
         self._network, self._files = network, network.files
+        self._publisher = published.Publisher(network.files, registry.context.store)
+
+    async def run(self) -> None:
+        await self._network.recover()
+        await self._publisher.run()
+
+    async def ListNetworkRollbacks(self, request: pb.ListNetworkRollbacksRequest, context: Any) -> Any:
+        response = pb.ListNetworkRollbacksResponse()
+        for node, status in (await published.read(self._context.store)).items():
+            one = response.rollbacks.add(node=node_resource(node), messages=status.messages)
+            if status.phase == "failed":
+                one.time = status.time
+            else:
+                one.remaining_seconds = max(0, published.remaining_s(status))
+        return response
 
     @on_node
     async def GetNetwork(self, request: pb.GetNetworkRequest, context: Any) -> Any:
@@ -90,7 +107,12 @@ class NetworkService(NodeRpcService, network_pb2_grpc.NetworkServiceServicer):
             raise InvalidInput(f"the rollback time is at most {ROLLBACK_MAX_S} s", field="rollback_seconds")
 
         async def work(handle: TaskHandle) -> None:
-            await self._network.apply(handle, await self._plan(request.rollback_seconds))
+            try:
+                await self._network.apply(handle, await self._plan(request.rollback_seconds))
+            finally:
+                await self._publisher.publish()
+            if request.rollback_seconds:
+                handle.log(f"the change is rolled back unless it is confirmed within {request.rollback_seconds} s")
 
         return pb.ApplyNetworkResponse(task=self.start_task("srvreload", "networking", work))
 
@@ -106,11 +128,13 @@ class NetworkService(NodeRpcService, network_pb2_grpc.NetworkServiceServicer):
     @on_node
     async def ConfirmNetwork(self, request: pb.ConfirmNetworkRequest, context: Any) -> Any:
         await self._network.confirm()
+        await self._publisher.publish()
         return pb.ConfirmNetworkResponse()
 
     @on_node
     async def RevertNetwork(self, request: pb.RevertNetworkRequest, context: Any) -> Any:
         await self._network.revert()
+        await self._publisher.publish()
         return pb.RevertNetworkResponse()
 
     @on_node

@@ -44,6 +44,10 @@ class FirewallApi:
     def confirm(self, name: str) -> None:
         self._call(self._stub.ConfirmFirewall, pb.ConfirmFirewallRequest(name=name))
 
+    def revert(self, name: str) -> None:
+        """Undo an unconfirmed change without waiting for its rollback."""
+        self._call(self._stub.RevertFirewall, pb.RevertFirewallRequest(name=name))
+
     def status(self, name: str) -> pb.GetFirewallStatusResponse:
         response: pb.GetFirewallStatusResponse = self._call(
             self._stub.GetFirewallStatus, pb.GetFirewallStatusRequest(name=name)

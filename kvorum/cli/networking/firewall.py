@@ -196,6 +196,20 @@ def confirm(session: Session, target: Scope) -> None:
 
 @firewall.command()
 @_target
+@click.pass_obj
+def revert(session: Session, target: Scope) -> None:
+    """Undo an unconfirmed change without waiting for its rollback.
+
+    \b
+    Example:
+      kvorum firewall revert cluster
+    """
+    session.client.firewall.revert(target.name)
+    click.echo(f"reverted {target.path}")
+
+
+@firewall.command()
+@_target
 @click.argument("direction", type=click.Choice(["in", "out", "forward"]))
 @click.argument("source")
 @click.argument("dest")
