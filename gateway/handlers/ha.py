@@ -47,7 +47,7 @@ async def change_resource(call: Call) -> Value:
     if call.has("digest"):
         _require_digest(call, _resource(await _find(call)))
     spec = _resource_spec(call, await _sid(call))
-    defaults: dict[str, Value] = {"comment": "", "max_restart": 1, "max_relocate": 1, "failback": True}
+    defaults: dict[str, Value] = {"comment": "", "max_restart": 1, "max_relocate": 1, "failback": True, "priority": 0}
     for name in call.words("delete"):
         if name in defaults:
             setattr(spec, name, defaults[name])
@@ -88,7 +88,6 @@ async def show_rule(call: Call) -> Value:
 
 
 async def add_rule(call: Call) -> Value:
-    # Resource affinity rules created over REST are always strict. Soft ones need the CLI.
     is_strict = call.text("type") == "resource-affinity"
     rule = _changed_rule(call, pb.HaRule(enabled=True, strict=is_strict))
     await _ask(call, "AddHaRule", pb.AddHaRuleRequest(rule=rule))
@@ -105,6 +104,8 @@ async def change_rule(call: Call) -> Value:
             before.enabled = True
         elif name == "strict" and before.kind != "resource-affinity":
             before.strict = False
+        elif name in _RULE_NUMBERS:
+            before.ClearField(_RULE_NUMBERS[name])  # type: ignore[arg-type]
         else:
             raise InvalidInput(f"option '{name}' cannot be deleted", field="delete")
     await _ask(call, "ReplaceHaRule", pb.ReplaceHaRuleRequest(rule=_changed_rule(call, before)))
@@ -203,7 +204,7 @@ def _resource_spec(call: Call, sid: str) -> pb.HaResource:
         spec.request_state = _REQUESTS[call.text("state")]
     if call.has("comment"):
         spec.comment = call.text("comment")
-    for name in ("max_restart", "max_relocate"):
+    for name in ("max_restart", "max_relocate", "priority"):
         if call.has(name):
             setattr(spec, name, call.integer(name))
     if call.has("failback"):
@@ -222,6 +223,8 @@ def _resource(one: pb.HaResource) -> Row:
     for name in ("max_restart", "max_relocate", "failback"):
         if one.HasField(name):
             row[name] = int(getattr(one, name))
+    if one.priority:
+        row["priority"] = one.priority
     return row | {"digest": _digest(row)}
 
 
@@ -232,6 +235,11 @@ def _rule(rule: pb.HaRule) -> Row:
         row["strict"] = int(rule.strict)
     if rule.affinity:
         row["affinity"] = rule.affinity
+    if rule.affinity and not rule.strict:
+        row["soft"] = 1
+    if rule.after:
+        row |= {"after": ",".join(rule.after), "strict": int(rule.strict)}
+    row |= {name: getattr(rule, field) for name, field in _RULE_NUMBERS.items() if getattr(rule, field)}
     if rule.comment:
         row["comment"] = rule.comment
     if not rule.enabled:
@@ -264,6 +272,13 @@ def _changed_rule(call: Call, rule: pb.HaRule) -> pb.HaRule:
     for name, set_to in _RULE_FLAGS.items():
         if call.has(name) and not (name == "strict" and rule.kind == "resource-affinity"):
             set_to(rule, call.flag(name))
+    if call.has("soft"):
+        rule.strict = not call.flag("soft")
+    if call.has("after"):
+        rule.after[:] = call.words("after")
+    for name, field in _RULE_NUMBERS.items():
+        if call.has(name):
+            setattr(rule, field, call.integer(name))
     if call.has("affinity"):
         rule.affinity = call.text("affinity")
     if call.has("comment"):
@@ -279,6 +294,7 @@ def _set_disabled(rule: pb.HaRule, value: bool) -> None:
     rule.enabled = not value
 
 
+_RULE_NUMBERS = {"weight": "weight", "delay": "delay_seconds", "deadline": "deadline_seconds"}
 _RULE_FLAGS: dict[str, Callable[[pb.HaRule, bool], None]] = {"strict": _set_strict, "disable": _set_disabled}
 
 
@@ -301,6 +317,7 @@ _OPTIONS: dict[str, Schema] = {
         "Restart attempts on the same node after a failed start", optional=True, minimum=0, maximum=1000
     ),
     "max_relocate": integer("Number of other nodes to try after failed starts", optional=True, minimum=0, maximum=1000),
+    "priority": integer("Higher values are recovered first", optional=True, minimum=-1000, maximum=1000),
     "auto-rebalance": flag(optional=True),
     "group": text(optional=True),
 }
@@ -313,18 +330,24 @@ _RESOURCE = record(
         "max_restart": integer(optional=True),
         "max_relocate": integer(optional=True),
         "failback": flag(optional=True),
+        "priority": integer(optional=True),
         "digest": text(),
     }
 )
 _RULE_OPTIONS: dict[str, Schema] = {
     "resources": words("IDs such as vm:100,ct:101", optional=True),
     "nodes": words("Nodes, each as NODE or NODE:PRIORITY", optional=True),
-    "strict": flag("Make a node affinity rule mandatory instead of a preference", optional=True),
+    "strict": flag("Make a node affinity or start order rule mandatory instead of a preference", optional=True),
+    "soft": flag("Make a resource affinity rule a preference instead of mandatory", optional=True),
+    "weight": integer("Weight of a preference; default: 100", optional=True, minimum=1, maximum=1000),
+    "after": words("For a start order rule, the resources that start first", optional=True),
+    "delay": integer("Seconds that those resources must have run", optional=True, minimum=0, maximum=3600),
+    "deadline": integer("Seconds to wait for them at most", optional=True, minimum=1, maximum=86400),
     "affinity": text(optional=True, choices=("positive", "negative")),
     "comment": text(optional=True, max_length=4096),
     "disable": flag(optional=True),
 }
-_RULE_TYPE = text(choices=("node-affinity", "resource-affinity"))
+_RULE_TYPE = text(choices=("node-affinity", "resource-affinity", "start-order"))
 _RULE = record({"rule": text(), "type": text(), "resources": text()}, is_open=True)
 _RULE_NAME = text(pattern=r"[A-Za-z][A-Za-z0-9_-]{1,63}")
 _MOVED = record({"sid": text(), "requested-node": text()})

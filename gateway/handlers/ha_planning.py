@@ -1,11 +1,11 @@
-"""Detailed HA status, failure simulation and node maintenance. Results have the fields of their gRPC messages."""
+"""Detailed HA status, failure simulation and operator commands. Results have the fields of their gRPC messages."""
 
 from typing import Any
 
 from gateway.message_json import message_schema, message_value
 from gateway.operation import Operation
 from gateway.rpc_operation import rpc_operation
-from gateway.schema import Schema, flag, text, words
+from gateway.schema import Schema, flag, integer, text, words
 from kvorum.v1 import ha_pb2 as pb
 
 
@@ -46,5 +46,42 @@ OPERATIONS = (
         "SetHaMaintenance",
         "Start or end a node's maintenance mode",
         {"enabled": flag()},
+    ),
+    _operation("GET", "/cluster/ha/rule-check", "ListHaRules", "Check the HA rules for conflicts and errors", {}),
+    _operation("GET", "/cluster/ha/records", "ListHaRecords", "List the nodes' self-fencing incidents", {}),
+    _operation("GET", "/cluster/ha/profile", "ListHaProfiles", "List the HA timing profiles", {}),
+    _operation(
+        "PUT",
+        "/cluster/ha/profile",
+        "SetHaProfile",
+        "Select the HA timing profile",
+        {
+            "name": text(max_length=64),
+            "watchdog": integer("Shortest timeout of the hosts' watchdogs", optional=True, minimum=1, maximum=3600),
+        },
+        fields={"watchdog": "watchdog_seconds"},
+    ),
+    _operation(
+        "POST",
+        "/cluster/ha/confirm-off",
+        "ConfirmHaNodeOff",
+        "Confirm that an unresponsive node is powered off",
+        {
+            "name": text("Name or UUID of the node", max_length=64),
+            "incarnation": integer("Call first without it, to obtain it", optional=True, minimum=1, maximum=2**53),
+        },
+        fields={"name": "node"},
+    ),
+    rpc_operation("POST", "/cluster/ha/status/arm-ha", "HaService/ArmHa", "Re-arm HA before the disarm period ends"),
+    rpc_operation(
+        "POST",
+        "/cluster/ha/status/disarm-ha",
+        "HaService/DisarmHa",
+        "Temporarily disable fencing, failover and watchdogs",
+        parameters={
+            "resource-mode": text(choices=("freeze", "ignore")),
+            "duration": integer("Seconds until HA re-arms by itself", default=86400, minimum=1, maximum=86400),
+        },
+        fields={"resource-mode": "mode", "duration": "for_seconds"},
     ),
 )
