@@ -1,5 +1,6 @@
 /** The REST client. */
 import { signal } from "@preact/signals";
+import { plainText } from "@/lib/problems";
 import { expired, session } from "./credentials";
 
 export const API_ROOT = "/api2/json";
@@ -74,7 +75,10 @@ export async function send<T = unknown>({ method, path, params }: ApiRequest): P
   const body = await response.json().catch(() => ({ message: `Invalid response (HTTP ${response.status})` }));
   // The gateway delays a 401, so it may arrive after the user has logged in again.
   if (response.status === 401 && !LOGIN_PATH.test(path) && sentAs === session.peek()) expired.value = true;
-  if (!body.success) throw new ApiError(body.message, body.status ?? response.status, body.errors);
+  if (!body.success) {
+    const fields = Object.entries<string>(body.errors ?? {}).map(([name, text]) => [name, plainText(text)]);
+    throw new ApiError(body.message, body.status ?? response.status, Object.fromEntries(fields));
+  }
   if (method !== "GET") invalidate();
   return body.data;
 }

@@ -54,7 +54,7 @@ function plotOptions(graph: Graph, width: number): uPlot.Options {
       { ...AXIS, ...steps, size: 66, values: (_plot, ticks) => ticks.map((tick) => format(tick)) },
     ],
     series: [
-      { label: "Time", value: (_plot, time) => dateTime(time).slice(0, 16) },
+      { label: "Time", value: (_plot, time) => dateTime(time) },
       ...Object.values(graph.series).map(
         (label, index): uPlot.Series => ({
           label,

@@ -1,6 +1,7 @@
 /** Display formats. Missing values are shown as a dash. */
 const UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
 const DATE_TIME = new Intl.DateTimeFormat("sv-SE", { dateStyle: "short", timeStyle: "medium" });
+const ZONE = new Intl.DateTimeFormat(undefined, { timeZoneName: "short" });
 
 export const compareText = new Intl.Collator("en", { numeric: true }).compare;
 
@@ -24,9 +25,17 @@ export function duration(seconds?: number): string {
   return minutes ? `${minutes} min` : `${Math.round(seconds)} s`;
 }
 
-/** Format Unix seconds as YYYY-MM-DD HH:MM:SS in the browser's time zone. */
+/** Format Unix seconds as YYYY-MM-DD HH:MM:SS in the browser's time zone, followed by that zone. */
 export function dateTime(seconds?: number): string {
-  return seconds ? DATE_TIME.format(seconds * 1000) : "–";
+  if (!seconds) return "–";
+  const zone = ZONE.formatToParts(seconds * 1000).find(({ type }) => type === "timeZoneName");
+  return `${DATE_TIME.format(seconds * 1000)} ${zone?.value}`;
+}
+
+/** Format the time since Unix seconds, such as "3 h 5 min ago". */
+export function ago(seconds: number): string {
+  const elapsed = Date.now() / 1000 - seconds;
+  return elapsed < 60 ? "Just now" : `${duration(elapsed)} ago`;
 }
 
 export const yesNo = (value: unknown) => (Number(value) ? "Yes" : "No");

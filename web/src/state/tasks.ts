@@ -26,6 +26,28 @@ const TITLES: Record<string, string> = {
   stopall: "Stop all guests",
   migrateall: "Migrate all guests",
   srvreload: "Reload",
+  qmsuspend: "Hibernate VM",
+  vzsuspend: "Pause CT",
+  suspendall: "Hibernate all guests",
+  vzmigrate: "Migrate CT",
+  move_volume: "Move disk of CT",
+  resize: "Resize disk of",
+  prunebackups: "Prune backups on",
+  vzconsole: "Console",
+  spiceproxy: "Console",
+  spiceshell: "Shell",
+  aplupdate: "Update template list",
+  "auth-realm-sync": "Sync realm",
+  acmeregister: "Register ACME account",
+  acmeupdate: "Update ACME account",
+  acmedeactivate: "Deactivate ACME account",
+  acmenewcert: "Order certificate",
+  acmerenew: "Renew certificate",
+  acmerevoke: "Revoke certificate",
+  lvmcreate: "Create volume group",
+  lvmthincreate: "Create thin pool",
+  zfscreate: "Create ZFS pool",
+  dircreate: "Create directory",
 };
 const VERBS: Record<string, string> = {
   shutdown: "Shut down",
@@ -49,6 +71,9 @@ export function taskTitle(upid: string): string {
   return capitalize(`${title} ${id}`.trim());
 }
 
+/** Add the server's form of a reference to a task log, which `Problem` shows as a link. */
+export const withLog = (message: string, upid: string) => `${message}\nsee 'kvorum task log ${upid}'`;
+
 /** Wait until a task stops and return its exit status. Throws if it failed. */
 export async function waitForTask(upid: string): Promise<string> {
   for (let delayMs = 200; ; delayMs = Math.min(delayMs * 1.5, 1500)) {
@@ -60,7 +85,7 @@ export async function waitForTask(upid: string): Promise<string> {
     });
     if (task?.status !== "stopped") continue;
     invalidate();
-    if (taskFailed(task.exitstatus)) throw new Error(task.exitstatus);
+    if (taskFailed(task.exitstatus)) throw new Error(withLog(task.exitstatus ?? "The task failed", upid));
     return task.exitstatus ?? "";
   }
 }

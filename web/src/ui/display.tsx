@@ -5,6 +5,7 @@ import { useState } from "preact/hooks";
 import type { Query } from "@/api";
 import { capitalize, percent } from "@/lib/format";
 import { Button } from "./Button";
+import { Problem } from "./Problem";
 import type { Tone } from "./toasts";
 
 interface Parent {
@@ -32,12 +33,14 @@ export function Card({
 
 const NOTICE_ICONS = { ok: CircleCheck, warning: TriangleAlert, error: CircleAlert, info: Info, neutral: Info };
 
+/** A message. An error or warning that is one string is shown as a `Problem`. */
 export function Notice({ tone = "info", children }: Parent & { tone?: Tone }) {
   const Icon = NOTICE_ICONS[tone];
+  const isProblem = typeof children === "string" && (tone === "error" || tone === "warning");
   return (
     <div class={`notice ${tone}`} role={tone === "error" ? "alert" : undefined}>
       <Icon />
-      <div>{children}</div>
+      <div>{isProblem ? <Problem text={children} /> : children}</div>
     </div>
   );
 }
@@ -52,8 +55,20 @@ export function statusTone(status = ""): Tone {
   return /^(stopped|disabled|ignored|template|idle|skipped)$/.test(status) ? "neutral" : "warning";
 }
 
+const STATUS_LABELS: Record<string, string> = {
+  ok: "OK",
+  fence: "Awaiting failover",
+  fenced: "Shut out",
+  recovery: "Recovering",
+  freeze: "On hold",
+  migrate: "Migrating",
+  relocate: "Moving",
+  request_start: "Starting",
+  request_stop: "Stopping",
+};
+
 export function Status({ value = "unknown" }: { value?: string }) {
-  return <Badge tone={statusTone(value)}>{value === "ok" ? "OK" : capitalize(value.replaceAll("_", " "))}</Badge>;
+  return <Badge tone={statusTone(value)}>{STATUS_LABELS[value] ?? capitalize(value.replaceAll("_", " "))}</Badge>;
 }
 
 export function Empty({ children }: Parent) {

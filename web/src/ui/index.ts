@@ -7,6 +7,7 @@ export * from "./fields";
 export * from "./Menu";
 export * from "./optionFields";
 export * from "./options";
+export * from "./Problem";
 export * from "./resources";
 export * from "./Table";
 export * from "./tasks";

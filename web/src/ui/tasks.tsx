@@ -2,8 +2,9 @@
 import { useEffect, useRef, useState } from "preact/hooks";
 import { type ApiRequest, del, get, type Result, send, type Task, useQuery } from "@/api";
 import { capitalize, dateTime, duration } from "@/lib/format";
+import { plainText } from "@/lib/problems";
 import { needs, session } from "@/state";
-import { isUpid, type TaskStatus, taskFailed, taskPath, taskTitle, waitForTask } from "@/state/tasks";
+import { isUpid, type TaskStatus, taskFailed, taskPath, taskTitle, waitForTask, withLog } from "@/state/tasks";
 import { Button } from "./Button";
 import { showDialog } from "./Dialog";
 import { Badge, Loaded } from "./display";
@@ -16,7 +17,7 @@ const LOG_PAGE = 5000;
 export async function reportTask(upid: string) {
   const status = await waitForTask(upid);
   if (status === "OK") toast(`${taskTitle(upid)}: done`);
-  else toast(`${taskTitle(upid)} finished with warnings. See its task log.`, "warning");
+  else toast(withLog(`${taskTitle(upid)} finished with warnings`, upid), "warning");
 }
 
 /** Send a request without a dialog, and wait for the task if it starts one. */
@@ -37,12 +38,7 @@ function Outcome({ status }: { status?: string }) {
         Running
       </Badge>
     );
-  if (taskFailed(status))
-    return (
-      <span title={status}>
-        <Badge tone="error">Failed</Badge> <span class="secondary">{status}</span>
-      </span>
-    );
+  if (taskFailed(status)) return <Badge tone="error">Failed</Badge>;
   return status === "OK" ? <Badge tone="ok">OK</Badge> : <Badge tone="warning">Warnings</Badge>;
 }
 
@@ -131,10 +127,10 @@ export function TaskTable(props: Pick<TableProps<Task>, "title" | "query" | "too
           title: "Status",
           value: "status",
           render: (task) => (
-            <span class="inline">
-              <Outcome status={task.status} />
+            <>
+              <Outcome status={task.status} /> {task.status && taskFailed(task.status) && plainText(task.status)}
               {task.progress !== undefined && <progress aria-label="Progress" value={task.progress} />}
-            </span>
+            </>
           ),
         },
         { title: "Node", value: "node", secondary: true },

@@ -1,5 +1,6 @@
 import { signal } from "@preact/signals";
 import { X } from "lucide-preact";
+import { Problem } from "./Problem";
 
 export type Tone = "ok" | "warning" | "error" | "info" | "neutral";
 interface Toast {
@@ -8,6 +9,7 @@ interface Toast {
 }
 
 const VISIBLE_MS = 4000;
+const staysVisible = (tone: Tone) => tone === "error" || tone === "warning";
 const toasts = signal<Toast[]>([]);
 
 function dismiss(entry: Toast) {
@@ -18,7 +20,7 @@ function dismiss(entry: Toast) {
 export function toast(text: string, tone: Tone = "ok") {
   const entry = { text, tone };
   toasts.value = [...toasts.value.filter((other) => other.text !== text).slice(-3), entry];
-  if (tone !== "error" && tone !== "warning") setTimeout(() => dismiss(entry), VISIBLE_MS);
+  if (!staysVisible(tone)) setTimeout(() => dismiss(entry), VISIBLE_MS);
 }
 
 export function Toasts() {
@@ -26,7 +28,7 @@ export function Toasts() {
     <div class="toasts" role="status">
       {toasts.value.map((entry) => (
         <div key={entry.text} class={`toast ${entry.tone}`}>
-          <span>{entry.text}</span>
+          <span>{staysVisible(entry.tone) ? <Problem text={entry.text} /> : entry.text}</span>
           <button type="button" class="button icon-only" aria-label="Dismiss" onClick={() => dismiss(entry)}>
             <X />
           </button>
