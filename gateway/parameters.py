@@ -221,8 +221,22 @@ def _convert_text(value: str, schema: Schema) -> tuple[Value, str]:
     if schema.max_length is not None and len(value) > schema.max_length:
         return None, f"value may only be {schema.max_length} characters long"
     if schema.pattern and not re.fullmatch(schema.pattern, value):
-        return None, "value does not match the regex pattern"
+        return None, f"value does not match the regex pattern: {_pattern_rule(schema)}"
     return value, ""
+
+
+def _pattern_rule(schema: Schema) -> str:
+    """State the rule of a name's pattern in words. Other values are explained by their description."""
+    if not (name := re.search(r"\[(?:A-Za-z|a-zA-Z)0-9([-_.\\]+)\]", schema.pattern)):
+        return f"the expected format is: {schema.description or schema.pattern}"
+    rule = f"use only letters, digits and '{''.join(mark for mark in '-_.' if mark in name[1])}'"
+    if re.match(r"\[(?:A-Za-z|a-zA-Z)\]", schema.pattern):
+        rule += ", starting with a letter"
+    if re.search(r"0-9\](\)\?)?$", schema.pattern):
+        rule += ", ending with a letter or digit"
+    if length := re.search(r"\]\{([0-9]+),([0-9]+)\}$", schema.pattern):
+        rule += f" ({int(length[1]) + 1} to {int(length[2]) + 1} characters)"
+    return rule
 
 
 def _type_error(schema: Schema, value: Raw) -> str:

@@ -3,8 +3,10 @@
 import pytest
 
 from gateway.errors import ApiError
+from gateway.handlers.shared_parameters import NODE, SID, STORAGE
 from gateway.parameters import NAMES_MAX, check, decode_body, decode_pairs, merge
 from gateway.schema import Schema, flag, integer, many, number, text, words
+from kvorum.acme import ACCOUNT_NAME
 
 SCHEMAS: dict[str, Schema] = {
     "vmid": integer(minimum=100, maximum=999_999_999),
@@ -125,3 +127,18 @@ def test_malformed_body_is_rejected(content_type: str, body: bytes, status: int)
 
 def test_empty_body_has_no_parameters_for_any_content_type() -> None:
     assert decode_body("", b"") == decode_body("text/xml", b"") == []
+
+
+@pytest.mark.parametrize(
+    ("schema", "rule"),
+    [
+        (STORAGE, "use only letters, digits and '-_.', starting with a letter, ending with a letter or digit"),
+        (NODE, "use only letters, digits and '-', ending with a letter or digit"),
+        (text(pattern=ACCOUNT_NAME), "use only letters, digits and '-_', starting with a letter (2 to 64 characters)"),
+        (SID, f"the expected format is: {SID.description}"),
+    ],
+)
+def test_a_pattern_mismatch_states_the_rule(schema: Schema, rule: str) -> None:
+    with pytest.raises(ApiError) as caught:
+        check(merge({}, decode_pairs("name=Data+Disk")), {"name": schema})
+    assert caught.value.errors == {"name": f"value does not match the regex pattern: {rule}"}
