@@ -335,7 +335,8 @@ class GuestService(GuestRpcService, guest_pb2_grpc.GuestServiceServicer):
 
     @guest_task
     async def SuspendGuest(self, request: pb.SuspendGuestRequest, context: Any, file: GuestFile) -> GuestTask:
-        return self._plain_task(file, "suspend", suspend_guest)
+        # As in Proxmox VE, `qmsuspend` means hibernation.
+        return self._plain_task(file, "pause" if file.kind is GuestKind.vm else "suspend", suspend_guest)
 
     @guest_task
     async def ResumeGuest(self, request: pb.ResumeGuestRequest, context: Any, file: GuestFile) -> GuestTask:
