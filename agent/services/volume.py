@@ -9,6 +9,7 @@ from typing import Any
 
 from agent.access.caller import current_caller
 from agent.backup.archives import require_protectable
+from agent.backup.verifications import with_results
 from agent.context import AgentContext
 from agent.guests import volume_access
 from agent.storage import upload, url_download
@@ -60,13 +61,9 @@ class VolumeService(volume_pb2_grpc.VolumeServiceServicer):
             return answer
         storages = await self._runtime.storages()
         found = await storages.list(request.storage, request.content or None)
-        return pb.ListVolumesResponse(
-            volumes=[
-                volume
-                for volume in map(volume_message, sorted(found, key=lambda volume: volume.volid))
-                if request.vmid in (0, volume.vmid)
-            ]
-        )
+        wanted = [one for one in found if not request.vmid or request.vmid == volume_message(one).vmid]
+        wanted = await with_results(self._runtime.host, storages, wanted)
+        return pb.ListVolumesResponse(volumes=map(volume_message, sorted(wanted, key=lambda volume: volume.volid)))
 
     async def GetVolume(self, request: pb.GetVolumeRequest, context: Any) -> pb.GetVolumeResponse:
         if node := self._forwarding.elsewhere(request.node):
@@ -293,6 +290,8 @@ def volume_message(volume: VolumeInfo) -> pb.Volume:
         protected=volume.is_protected,
     )
     message.change_time.FromSeconds(volume.changed_s)
+    if checked := volume.verification:
+        message.verification.state, message.verification.upid = "ok" if checked.is_ok else "failed", checked.upid
     if backup := parse_backup_name(volume.volid):
         message.vmid, message.format = backup.vmid, backup.format
         message.change_time.FromSeconds(int(backup.time.timestamp()) if backup.time else volume.changed_s)

@@ -43,6 +43,14 @@ class StorageOptions:
 
 
 @dataclass(frozen=True, slots=True)
+class Verification:
+    """The last check of a backup, and the task that made it."""
+
+    is_ok: bool
+    upid: str
+
+
+@dataclass(frozen=True, slots=True)
 class VolumeInfo:
     volid: Volid
     content: Content
@@ -57,6 +65,7 @@ class VolumeInfo:
     # Backups only.
     notes: str = ""
     is_protected: bool = False
+    verification: Verification | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,7 +10,7 @@ from typing import Any
 
 from agent.host.commands import run
 from agent.host.pipeline import Stage, run_pipeline
-from agent.storage.driver import Annotations, Status, StorageType, VolumeInfo
+from agent.storage.driver import Annotations, Status, StorageType, Verification, VolumeInfo
 from agent.storage.naming import Content, VolumeName
 from kvorum.backup_names import parse_backup_name
 from kvorum.config.options.storage import secret_path, setting
@@ -73,8 +73,16 @@ class PbsStorage(Annotations):
 
     def _info(self, name: str, row: Mapping[str, Any]) -> VolumeInfo:
         size, notes = row.get("size", 0), row.get("comment") or ""
+        checked = row.get("verification")
         return VolumeInfo(
-            self.volid(name), Content.backup, "", size, size, notes=notes, is_protected=bool(row.get("protected"))
+            self.volid(name),
+            Content.backup,
+            "",
+            size,
+            size,
+            notes=notes,
+            is_protected=bool(row.get("protected")),
+            verification=Verification(checked["state"] == "ok", checked["upid"]) if checked else None,
         )
 
     async def _find(self, name: str) -> Any:
