@@ -86,9 +86,15 @@ class BackupJobService(backup_job_pb2_grpc.BackupJobServiceServicer):
     ) -> pb.ListBackupCoverageResponse:
         messages = [await self._message(section) for section in (await jobs.load_jobs(self._host))[0]]
         selections = {job.id: set(job.vmids) for job in messages if job.next_run_time}
-        histories = await results.load_all(self._host, GUESTS)
+        if request.vmid:
+            content, _ = await load(self._host.store, path := path_of(GUESTS, request.vmid))
+            histories = {path: results.decode(content)}
+        else:
+            histories = await results.load_all(self._host, GUESTS)
         tests, response = await load_results(self._host), pb.ListBackupCoverageResponse()
-        for file in (file for file in await self._host.inventory.all() if not is_copy(file)):
+        for file in await self._host.inventory.all():
+            if request.vmid not in (0, file.vmid) or is_copy(file):
+                continue
             result = tests.get(file.vmid, Result())
             row = response.guests.add(vmid=file.vmid, name=file.display_name, type=TYPES[file.kind])
             row.jobs.extend(job for job, vmids in selections.items() if file.vmid in vmids)

@@ -7,7 +7,7 @@ from typing import Any
 from gateway.call import Call
 from gateway.errors import invalid_parameters
 from gateway.handlers.backups import option_values, typed_options
-from gateway.handlers.shared_parameters import DIGEST, digest_of, version_of
+from gateway.handlers.shared_parameters import DIGEST, VMID, digest_of, version_of
 from gateway.operation import Operation
 from gateway.option_schemas import DEFINITIONS, option_parameters
 from gateway.rpc_operation import rpc_operation
@@ -204,6 +204,7 @@ OPERATIONS = (
         f"{_INFO}/guests",
         f"{_RPC}/ListBackupCoverage",
         "List each guest's jobs, backup results and restore test result",
+        parameters={"vmid": VMID.as_optional()},
         result=many(
             record(
                 {

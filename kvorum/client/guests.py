@@ -10,9 +10,10 @@ from typing import TYPE_CHECKING
 
 from kvorum.errors import AlreadyExists
 from kvorum.ids import guest_resource, node_resource
-from kvorum.v1 import clone_pb2
+from kvorum.v1 import clone_pb2, guest_facts_pb2
 from kvorum.v1 import guest_pb2 as pb
 from kvorum.v1.clone_pb2_grpc import CloneServiceStub
+from kvorum.v1.guest_facts_pb2_grpc import GuestFactsServiceStub
 from kvorum.v1.guest_pb2_grpc import GuestServiceStub
 
 if TYPE_CHECKING:
@@ -38,6 +39,7 @@ class GuestApi:
         self._call = connection.call
         self._stub = GuestServiceStub(connection.channel)
         self._clones = CloneServiceStub(connection.channel)
+        self._facts = GuestFactsServiceStub(connection.channel)
 
     def list(
         self, *, node: str = "", kind: pb.GuestKind.ValueType = pb.GUEST_KIND_UNSPECIFIED
@@ -58,6 +60,11 @@ class GuestApi:
             if not response.next_page_token:
                 return
             request.page_token = response.next_page_token
+
+    def search(self, query: str, *, limit: int = 0) -> Sequence[guest_facts_pb2.GuestMatch]:
+        """Find the guests whose ID, name, tags, IP or MAC addresses, or notes contain every word of the query."""
+        request = guest_facts_pb2.SearchGuestsRequest(query=query, limit=limit)
+        return [*self._call(self._facts.SearchGuests, request).matches]
 
     def get(self, vmid: int) -> pb.Guest:
         response: pb.GetGuestResponse = self._call(self._stub.GetGuest, pb.GetGuestRequest(name=guest_resource(vmid)))

@@ -4,6 +4,8 @@ import rich_click as click
 
 from kvorum.cli.guests.disk_verbs import add_disk_verbs
 from kvorum.cli.guests.guest_verbs import add_verbs
+from kvorum.cli.output import output_option, print_json, print_table
+from kvorum.cli.session import Session
 
 
 @click.group(cls=click.RichGroup)
@@ -15,6 +17,27 @@ def guest() -> None:
       kvorum guest list
       kvorum guest migrate 100 n2
     """
+
+
+@guest.command()
+@click.argument("words", nargs=-1, required=True)
+@click.option("--limit", type=click.IntRange(1, 1000), default=50, show_default=True, help="Maximum number of guests.")
+@output_option
+@click.pass_obj
+def search(session: Session, words: tuple[str, ...], limit: int, output: str) -> None:
+    """Find guests by name, tag, configured IP address, MAC address or notes.
+
+    \b
+    Examples:
+      kvorum guest search 10.0.0.5
+      kvorum guest search billing database
+    """
+    matches = session.client.guests.search(" ".join(words), limit=limit)
+    if output == "json":
+        print_json(matches)
+        return
+    rows = [{"vmid": one.vmid, "name": one.name, "field": one.field, "match": one.text} for one in matches]
+    print_table(rows, columns=("vmid", "name", "field", "match"))
 
 
 add_verbs(guest)
