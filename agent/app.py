@@ -10,6 +10,7 @@ from importlib import import_module
 from types import ModuleType
 
 from agent.membership import qemu_certificate
+from clusterfs.change_counter import ChangeCounterReader
 from clusterfs.client import StoreClient
 from kvorum.errors import KvorumError, NotFound
 from kvorum.node import AGENT_PORT, Identity, load_identity
@@ -68,7 +69,7 @@ class Agent:
         self.services = Services()
         self.background = Background()
         clusterfs = LocalClusterfs(paths.clusterfs_socket)
-        membership = Membership(clusterfs)
+        membership = Membership(clusterfs, ChangeCounterReader(paths.clusterfs_status_mark).value)
         self.core = MembershipContext(
             clusterfs=clusterfs,
             membership=membership,

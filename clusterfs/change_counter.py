@@ -1,25 +1,32 @@
-"""A shared-memory counter that changes with the tree, so that local processes can validate cached reads.
+"""Shared-memory counters with which local processes validate cached responses.
 
-A cached read is valid while the counter is unchanged. Checking it takes a microsecond, compared with half a millisecond
-for an RPC. The counter changes before a write is acknowledged, so writers always read their own writes. Leases and load
-reports do not affect it.
+A cached response is valid while its counter is unchanged. Checking that takes a microsecond, compared with half a
+millisecond for an RPC.
+
+- `NAME` changes with the tree, before a write is acknowledged, so writers always read their own writes. Leases and load
+  reports do not affect it.
+- `STATUS_NAME` changes with the response of `GetReplicaStatus`, except for its log indexes and `mounted`. It normally
+  lags by up to a quarter of a second, so it is only a hint for when to ask again.
 """
 
 import mmap
 import os
 import secrets
+import threading
 from pathlib import Path
 
 NAME = "clusterfs.mark"
+STATUS_NAME = "clusterfs-status.mark"
 NO_COUNTER = 0
 _SIZE = 8
 
 
 class ChangeCounter:
-    """The daemon's writable view of the change counter. Only one thread at a time may call `change`."""
+    """The daemon's writable view of a counter."""
 
     def __init__(self, path: Path) -> None:
         """Map the counter file, reusing an existing one because readers may have it mapped. Raises OSError."""
+        self._mutex = threading.Lock()
         path.parent.mkdir(parents=True, exist_ok=True)
         handle = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
@@ -31,14 +38,15 @@ class ChangeCounter:
         self._words[0] = secrets.randbits(62) + 1
 
     def change(self) -> None:
-        self._words[0] += 1
+        with self._mutex:
+            self._words[0] += 1
 
     def close(self) -> None:
         self._words[0] = NO_COUNTER
 
 
 class ChangeCounterReader:
-    """A read-only view of the change counter for other processes."""
+    """A read-only view of a counter for other processes."""
 
     def __init__(self, path: Path) -> None:
         self._path = path

@@ -16,7 +16,7 @@ from typing import IO
 
 from msgspec import structs
 
-from clusterfs.change_counter import ChangeCounter
+from clusterfs.change_counter import STATUS_NAME, ChangeCounter
 from clusterfs.fuse.abort_helper import AbortHelper
 from clusterfs.replica import peer_cache as seeds
 from clusterfs.replica.interfaces import ReplicaFactory
@@ -110,6 +110,7 @@ class Daemon:
         self._lock_file: IO[bytes] | None = None
         self._cutoff: AbortHelper | None = None
         self._mark: ChangeCounter | None = None
+        self._status_mark: ChangeCounter | None = None
 
     def lock(self) -> None:
         """Lock the state directory. Raises Refused if another daemon is using it."""
@@ -125,6 +126,7 @@ class Daemon:
         self._cutoff = AbortHelper(self._places.mount, lock=self._lock_file.fileno())
         if self._places.mark is not None:
             self._mark = ChangeCounter(self._places.mark)
+            self._status_mark = ChangeCounter(self._places.mark.with_name(STATUS_NAME))
 
     def resume(self) -> None:
         """Start the previously active replica, if there is one."""
@@ -149,8 +151,9 @@ class Daemon:
         with self._mutex:
             if self._running is not None:
                 self._end(self._running)
-            if self._mark is not None:
-                self._mark.close()
+            for mark in (self._mark, self._status_mark):
+                if mark is not None:
+                    mark.close()
             if self._cutoff is not None:
                 self._cutoff.stop()
 
@@ -345,10 +348,12 @@ class Daemon:
             on_broken=self._on_broken,
             on_identity=self._schedule_identity_change,
             on_change=self._note_change,
+            on_status_change=self._note_status_change,
         )
         self._note_change()
         running.start()
         self._running, self._failure = running, ("", "")
+        self._note_status_change()
         return running
 
     def _end(self, running: ReplicaRuntime) -> None:
@@ -356,10 +361,15 @@ class Daemon:
         self._running = None
         # Do this last, because the replica can serve reads until this point.
         self._note_change()
+        self._note_status_change()
 
     def _note_change(self) -> None:
         if self._mark is not None:
             self._mark.change()
+
+    def _note_status_change(self) -> None:
+        if self._status_mark is not None:
+            self._status_mark.change()
 
     def rename_member(self, uid: str, name: str, author: Author, *, deadline_s: float) -> None:
         """Rename a member, which adopts the name once it applies the change. Raises NotFound, AlreadyExists or NoQuorum."""

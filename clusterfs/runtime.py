@@ -22,8 +22,8 @@ from .fuse.mountpoint import ActiveMount, group_id
 from .fuse.virtual_files import VirtualFiles, set_debug
 from .replica import peer_cache as seeds
 from .replica.inflight import InFlightChanges
-from .replica.interfaces import ReplicaFactory
-from .replica.links import LinkFollower
+from .replica.interfaces import LinkStatus, ReplicaFactory, ReplicaStatus
+from .replica.links import AppliedLinks, LinkFollower
 from .replica.lock_expiry import expire_locks
 from .replica.peer_cache import PeerCache
 from .replica.proposer import Author, Proposer, Quorum
@@ -57,12 +57,16 @@ class ReplicaRuntime:
         on_broken: Callable[[AssertionError], None],
         on_identity: Callable[[Identity], None] = lambda _identity: None,
         on_change: Callable[[], None] = lambda: None,
+        on_status_change: Callable[[], None] = lambda: None,
     ) -> None:
         """Assemble the replica.
 
         If the cluster changes this node's name or address, `on_identity` is called repeatedly until the node adopts it.
         """
         self._on_identity = on_identity
+        self._on_status_change = on_status_change
+        self._noted_status: object = None
+        self._note_mutex = threading.Lock()
         self.identity = identity
         self.seed = seed
         self._directory = directory
@@ -143,10 +147,28 @@ class ReplicaRuntime:
         known = list(self.machine.state.members.values()) or self.seed.members
         return sorted(known, key=lambda member: member.number)
 
-    def online(self) -> dict[str, bool]:
-        status = self.replica.status()
+    def online(self, status: ReplicaStatus | None = None) -> dict[str, bool]:
+        status = status or self.replica.status()
         silent = dict.fromkeys(status.missing, False)
         return {**status.learners, **status.members, **silent, self.identity.uid: True}
+
+    def noted_status(self) -> tuple[ReplicaStatus, AppliedLinks, Mapping[str, Mapping[int, LinkStatus]]]:
+        """Return the replica's status, its links and their states, and call `on_status_change` if they have changed.
+
+        Responses to clients must come from here, or a client could keep a status that ended between two periodic checks.
+        """
+        with self._note_mutex:
+            status, links, view = self.replica.status(), self.links.refresh(), self.machine.view
+            link_states = self.replica.link_status() if links.addresses else {}
+            noted = (
+                (status.leader, status.term, status.is_quorate, status.caught_up, status.epoch, status.superseded_by),
+                (status.members, status.learners, status.missing, status.failure, status.disk_full),
+                (view.members_version, view.state.format, links, link_states),
+            )
+            if noted != self._noted_status:
+                self._noted_status = noted
+                self._on_status_change()
+        return status, links, link_states
 
     def _mount(self) -> None:
         store = MountBackend(
@@ -184,8 +206,7 @@ class ReplicaRuntime:
                 log.exception("a periodic task failed")
 
     def _run_periodic_tasks(self) -> None:
-        self.links.refresh()
-        status = self.replica.status()
+        status, _, _ = self.noted_status()
         if status.failure and not self._is_failure_logged:
             self._is_failure_logged = True
             log.critical("consensus has stopped; this node is now read-only: %s", status.failure)
@@ -215,7 +236,7 @@ class ReplicaRuntime:
             self._enter_first_member()
         self._voter_reconciler.round(view.state, status)
         if status.leader == self.identity.uid and status.is_quorate and status.caught_up:
-            self._raise_format(view.state)
+            self._raise_format(view.state, status)
         if status.is_quorate and status.caught_up and self.identity.uid in view.state.members:
             self._follow_identity(view.state.members[self.identity.uid])
         self._report_usage(view.state, is_leader=status.leader == self.identity.uid)
@@ -235,10 +256,10 @@ class ReplicaRuntime:
             self.gossip.set(format_version.upgrade_request(version))
         return False
 
-    def _raise_format(self, state: State) -> None:
+    def _raise_format(self, state: State, status: ReplicaStatus) -> None:
         reported = {uid: self.gossip.get(uid, format_version.KEY) for uid in state.members}
         wanted = {uid: self.gossip.get(uid, format_version.WANTED_KEY) for uid in state.members}
-        version = format_version.next_version(state.format, reported, self.online(), wanted)
+        version = format_version.next_version(state.format, reported, self.online(status), wanted)
         if version <= state.format:
             return
         author = Author("root@pam", "cluster", "all members support this log format")

@@ -237,6 +237,22 @@ def step(memory: LrmState, view: LocalView, now: float) -> tuple[LrmState, StepR
     return memory, StepResult(tuple(actions), status, register, bool(wanted), is_at_rest, tuple(sorted(left)))
 
 
+def is_idle(memory: LrmState, view: LocalView) -> bool:
+    """Return whether every order is carried out and no timer runs, so that only a changed view needs another step."""
+    if view.shutdown is not None or memory.busy or memory.unanswered or view.strays:
+        return False
+    for sid, order in view.status.service_status.items():
+        if not _is_mine(view, order):
+            continue
+        if order.state is State.started:
+            is_done = sid in view.running and not memory.attempts.get(order.uid, Attempt()).failures
+        else:
+            is_done = order.state in (State.stopped, State.error) and sid not in view.running
+        if not is_done:
+            return False
+    return True
+
+
 def _strays(memory: LrmState, view: LocalView) -> list[KillLeftover]:
     """Return kill actions for guests running here that belong to another node and are not migrating here.
 

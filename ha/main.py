@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 from kvorum import logs, systemd
 from kvorum.errors import KvorumError, NotFound
-from kvorum.node import KEEPER_DIR, Identity, load_identity
+from kvorum.node import KEEPER_DIR, RUN, Identity, load_identity
 
 from .process_lock import acquire_process_lock
 from .runtime.shutdown import going_down
@@ -76,19 +76,21 @@ class Current:
 
 
 async def _work(current: Current) -> None:
+    from clusterfs.change_counter import STATUS_NAME, ChangeCounterReader
     from clusterfs.client import StoreClient
 
     from .runtime.daemon import HaLoop
     from .runtime.inputs import KeeperFiles
     from .runtime.lrm_executor import LrmExecutor
 
+    status_counter = ChangeCounterReader(RUN / STATUS_NAME)
     while True:
         identity = await _identity()
         log.info("running on node %s (%s)", identity.name, identity.uid)
         executor = LrmExecutor(identity.name)
         try:
             async with StoreClient(author="ha") as store:
-                current.rounds = HaLoop(store, identity, executor, KeeperFiles())
+                current.rounds = HaLoop(store, identity, executor, KeeperFiles(), status_counter.value)
                 rounds = asyncio.create_task(current.rounds.run())
                 try:
                     await _until_changed(identity, rounds)

@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from clusterfs.change_counter import NAME
+from clusterfs.change_counter import NAME, STATUS_NAME
 from kvorum.node import (
     AGENT_SOCKET,
     CLUSTERFS_SOCKET,
@@ -42,6 +42,10 @@ class Paths:
     @property
     def clusterfs_mark(self) -> Path:
         return self.clusterfs_socket.with_name(NAME)
+
+    @property
+    def clusterfs_status_mark(self) -> Path:
+        return self.clusterfs_socket.with_name(STATUS_NAME)
 
     @property
     def front_socket(self) -> Path:

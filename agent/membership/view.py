@@ -7,15 +7,19 @@ import asyncio
 import logging
 import time
 from collections import Counter
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from agent.store.connection import LocalClusterfs
+from clusterfs.change_counter import NO_COUNTER
 from kvorum.errors import KvorumError, NoQuorum, NotFound
 from kvorum.v1 import replica_pb2
 
 log = logging.getLogger(__name__)
 
 REFRESH_S = 1.0
+# Refresh this often while the replica's status counter shows no change.
+UNCHANGED_REFRESH_S = 10.0
 # Maximum age of the view used for authentication. It bounds how long a removed node's certificate is accepted.
 MAX_AGE_S = 1.5
 STATUS_TIMEOUT_S = 2.0
@@ -152,8 +156,11 @@ class MembershipView:
 
 
 class Membership:
-    def __init__(self, clusterfs: LocalClusterfs) -> None:
+    def __init__(self, clusterfs: LocalClusterfs, status_counter: Callable[[], int] = lambda: NO_COUNTER) -> None:
         self._clusterfs = clusterfs
+        self._status_counter = status_counter
+        # The counter's value before the view was requested.
+        self._counted = NO_COUNTER
         self._asking = asyncio.Lock()
         self._taken_at = float("-inf")
         self._is_failing = False
@@ -166,7 +173,7 @@ class Membership:
         asked_at = time.monotonic()
         async with self._asking:
             if self._taken_at < asked_at:  # no other refresh started while this call waited
-                started_at = time.monotonic()
+                started_at, counted = time.monotonic(), self._status_counter()
                 response: replica_pb2.GetReplicaStatusResponse = await self._clusterfs.ask(
                     self._clusterfs.replica.GetReplicaStatus,
                     replica_pb2.GetReplicaStatusRequest(),
@@ -174,7 +181,7 @@ class Membership:
                     max_wait_s=0.5,
                 )
                 was_offline = {member.uid for member in self.view.members if not member.is_connected}
-                self.view, self._taken_at = view_of(response), started_at
+                self.view, self._taken_at, self._counted = view_of(response), started_at, counted
                 self.reconnects.update(was_offline & {one.uid for one in self.view.members if one.is_connected})
             return self.view
 
@@ -188,7 +195,8 @@ class Membership:
         """Refresh the view until cancelled, logging once when clusterfs goes down and once when it is back."""
         while True:
             try:
-                await self.refresh()
+                is_unchanged = NO_COUNTER != self._counted == self._status_counter() and self._clusterfs.is_connected
+                await self.fresh(UNCHANGED_REFRESH_S if is_unchanged else 0.0)
                 if self._is_failing:
                     log.info("the config store of this node is available")
                 self._is_failing = False

@@ -231,7 +231,8 @@ class TlsTransport(RaftTransport):
     # Backup I/O thread
 
     def _backup_loop(self) -> None:
-        while not self._absence.wait(_BACKUP_AFTER_S):
+        # Sleep until the Raft thread has left the connections unchecked for a whole keepalive interval.
+        while not self._absence.wait(max(_BACKUP_AFTER_S, self._looked_at + self._options.keepalive_s - self._now())):
             while (
                 not self._is_stopping
                 and not self._is_raft_waiting

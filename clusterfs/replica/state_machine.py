@@ -191,13 +191,21 @@ class StoreMachine:
     def is_closed(self) -> bool:
         return self._is_closed
 
-    def events_after(self, index: int, *, timeout_s: float) -> tuple[list[EventBatch], int]:
+    def cancel_wait(self, cancelled: threading.Event) -> None:
+        """Make the calls of `events_after` that have this event return immediately."""
+        with self._changed:
+            cancelled.set()
+            self._changed.notify_all()
+
+    def events_after(
+        self, index: int, *, timeout_s: float, cancelled: threading.Event | None = None
+    ) -> tuple[list[EventBatch], int]:
         """Return the event batches after `index` and the last index covered, waiting if there are none yet.
 
         Raises `Compacted` if some are no longer retained.
         """
         with self._changed:
-            if self._view.index <= index and not self._is_closed:
+            if self._view.index <= index and not self._is_closed and not (cancelled and cancelled.is_set()):
                 self._changed.wait(timeout_s)
             view = self._view
             if index >= self._compacted_index:

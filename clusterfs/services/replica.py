@@ -53,11 +53,10 @@ class ReplicaService(replica_pb2_grpc.ReplicaServiceServicer):
             return replica_pb2.GetReplicaStatusResponse(
                 active=False, supported_log_format=VERSION, failure=self._daemon.failure
             )
-        status = running.replica.status()
-        online = running.online()
+        status, links, states = running.noted_status()
+        online = running.online(status)
         # The leader replicates to a removed node for a short time, which must not look like quorum.
         removed = NODE_REMOVED if running.identity.uid in running.machine.state.removed else ""
-        links = running.links.refresh()
         response = replica_pb2.GetReplicaStatusResponse(
             active=True,
             quorate=status.is_quorate and not removed,
@@ -81,7 +80,6 @@ class ReplicaService(replica_pb2_grpc.ReplicaServiceServicer):
             links_error=links.error,
         )
         if links.addresses:
-            states = running.replica.link_status()
             for member in response.members:
                 member.links.extend(_link_messages(links, member.uid, states.get(member.uid, {})))
         return response

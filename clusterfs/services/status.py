@@ -22,7 +22,6 @@ MAX_LOG_LINES = 5_000
 MAX_RESPONSE_BYTES = 3 << 20
 # Each watch holds a thread of the pool.
 MAX_STATUS_WATCHES = 16
-WAKE_INTERVAL_S = 1.0
 BATCH_BYTES = 256 << 10
 
 
@@ -117,8 +116,10 @@ def _watch(
     gossip = running.gossip
     version = gossip.version
     yield _current_values(running, wanted, prefix)
+    cancelled = threading.Event()
+    context.add_callback(lambda: gossip.cancel_wait(cancelled))
     while context.is_active() and not gossip.is_stopping:
-        changes = gossip.changes_after(version, timeout_s=WAKE_INTERVAL_S)
+        changes = gossip.changes_after(version, timeout_s=None, cancelled=cancelled)
         if changes is None:
             version = gossip.version
             yield [status_pb2.WatchStatusResponse(reset=True)]

@@ -27,8 +27,8 @@ PAGE_ENTRIES = 5_000
 PAGE_BYTES = 2 << 20
 # Each watch occupies a thread. The pool (`clusterfs.services.server`) is larger than this limit.
 MAX_WATCHES = 64
-BOOKMARK_INTERVAL_S = 5.0
-WAKE_INTERVAL_S = 1.0
+# Below the time after which `ha.runtime.store_cache` restarts a silent watch.
+BOOKMARK_INTERVAL_S = 20.0
 
 _Change = (
     store_pb2.WriteEntryRequest
@@ -187,19 +187,21 @@ def _watch(
     index = request.from_index or machine.view.index
     machine.events_after(index, timeout_s=0.0)
     yield store_pb2.WatchEntriesResponse(index=index, bookmark=True)
-    sent_index, last = index, time.monotonic()
+    cancelled = threading.Event()
+    context.add_callback(lambda: machine.cancel_wait(cancelled))
+    bookmark_at = time.monotonic() + BOOKMARK_INTERVAL_S
     while context.is_active():
         if machine.is_closed:
             raise Unreachable("the replica has been stopped")
-        batches, index = machine.events_after(index, timeout_s=WAKE_INTERVAL_S)
+        batches, index = machine.events_after(index, timeout_s=bookmark_at - time.monotonic(), cancelled=cancelled)
         for batch in batches:
             for event in batch.events:
                 for change in filter_event(event, parts):
                     yield _response(batch.index, change, with_content=request.with_content)
-                    sent_index, last = batch.index, time.monotonic()
-        if index > sent_index and time.monotonic() - last >= BOOKMARK_INTERVAL_S:
+                    bookmark_at = time.monotonic() + BOOKMARK_INTERVAL_S
+        if time.monotonic() >= bookmark_at:
             yield store_pb2.WatchEntriesResponse(index=index, bookmark=True)
-            sent_index, last = index, time.monotonic()
+            bookmark_at = time.monotonic() + BOOKMARK_INTERVAL_S
 
 
 def _response(index: int, change: Written | Deleted | Moved, *, with_content: bool) -> store_pb2.WatchEntriesResponse:

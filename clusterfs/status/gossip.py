@@ -1,12 +1,13 @@
 """Gossip protocol that replicates volatile node status and the cluster log.
 
-Updates are pushed immediately but may be lost. Nodes exchange digests every few seconds and on each new connection to
-find missing data, and request it again when a delta leaves a gap. Gossip needs no consensus, quorum or disk. A
+Updates are pushed immediately but may be lost. Nodes send digests to a few peers at intervals and on each new connection
+to find missing data, and request it again when a delta leaves a gap. Gossip needs no consensus, quorum or disk. A
 partitioned node serves its peers' last known status, with its age, until it expires. The merge logic is in
 `clusterfs.status.table` and `clusterfs.status.clusterlog`.
 """
 
 import logging
+import math
 import os
 import threading
 import time
@@ -24,6 +25,8 @@ from .table import Delta, Digest, GossipMessage, LogLines, StatusTable
 log = logging.getLogger(__name__)
 
 DIGEST_INTERVAL_S = 5.0
+# Peers that get each periodic digest. Sending it to all would make each node's work quadratic in the cluster's size.
+DIGEST_FANOUT = 4
 # How long to keep the status of a node that no peer can reach.
 STATUS_EXPIRY_S = 300.0
 # Delay that batches a burst of updates into one message.
@@ -225,10 +228,18 @@ class Gossip:
                         found[short] = (at, item.value)
         return [(key, found[key][1]) for key in sorted(found)]
 
-    def changes_after(self, version: int, *, timeout_s: float) -> list[StatusChange] | None:
+    def cancel_wait(self, cancelled: threading.Event) -> None:
+        """Make the calls of `changes_after` that have this event return immediately."""
+        with self.changed:
+            cancelled.set()
+            self.changed.notify_all()
+
+    def changes_after(
+        self, version: int, *, timeout_s: float | None, cancelled: threading.Event | None = None
+    ) -> list[StatusChange] | None:
         """Return the changes after `version`, waiting if there are none. Returns None if `version` is too old."""
         with self.changed:
-            if self._version <= version and not self._is_stopping:
+            if self._version <= version and not self._is_stopping and not (cancelled and cancelled.is_set()):
                 self.changed.wait(timeout_s)
             if version < self._forgotten_version:
                 return None
@@ -251,13 +262,22 @@ class Gossip:
         self._publish()
         if now >= self._digest_at:
             self._digest_at = now + DIGEST_INTERVAL_S
-            if connected:
-                self._send_message(self._digest(), None)
+            self._send_periodic_digest(connected)
             self._forget(now)
-        else:
-            for uid in sorted(connected - self._greeted):
-                self._send_message(self._digest(), uid)
+        for uid in sorted(connected - self._greeted):
+            self._send_message(self._digest(), uid)
         self._greeted = connected
+
+    def _send_periodic_digest(self, connected: frozenset[str]) -> None:
+        """Send a digest to the peer whose turn it is to repair the cluster log, and to others that rotate with it."""
+        if not connected:
+            return
+        digest, peers = self._digest(), sorted(connected)
+        stride = math.ceil(len(peers) / DIGEST_FANOUT)
+        recipients = {peers[(digest.turn + offset) % len(peers)] for offset in range(0, len(peers), stride)}
+        for uid in sorted(recipients):
+            self._send_message(digest, uid)
+        self._greeted |= recipients
 
     def _hear(self, uid: str, message: GossipMessage, now: float) -> None:
         match message:

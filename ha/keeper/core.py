@@ -358,6 +358,12 @@ def due_in_s(state: State, now: float) -> float:
     return max(0.0, state.next_call_at - now) if is_idle else math.inf
 
 
+def is_idle(state: State, now: float) -> bool:
+    """Return whether the last renewal succeeded in time, so that no timeout can expire before the next is due."""
+    is_waiting = state.calling_since is not None or bool(state.slot.name)
+    return state.phase == LIVE and not is_waiting and now - state.anchor < state.profile.renew_period_s
+
+
 def _write_slot(state: State, now: float) -> tuple[State, tuple[Action, ...]]:
     """Request a slot write if one is due and none is in flight. Writes have no timeout.
 

@@ -27,6 +27,8 @@ from .watchdog import Watchdog
 
 log = logging.getLogger("kvorum-keeper")
 
+# With nothing to do but feed the watchdog. It must stay below `leases.MARGIN_S`, or a tolerated stall resets the host.
+TICK_IDLE_S = 0.25
 TICK_LIVE_S = 0.1
 TICK_ENDING_S = 0.03
 # Minimum sleep, roughly the timer's resolution.
@@ -151,10 +153,12 @@ class Guard:
         """Return the time to sleep: one tick, or less if a renewal is due, to keep renewals aligned across nodes."""
         if self._state.phase == NONE and not core.needs_lease(self._state):
             # The common idle case, with no guests to guard or kill.
-            return TICK_LIVE_S
+            return TICK_IDLE_S
         if self._state.phase != LIVE:
             return TICK_ENDING_S
-        return max(TICK_MIN_S, min(TICK_LIVE_S, core.due_in_s(self._state, boottime())))
+        now = boottime()
+        tick_s = TICK_IDLE_S if core.is_idle(self._state, now) else TICK_LIVE_S
+        return max(TICK_MIN_S, min(tick_s, core.due_in_s(self._state, now)))
 
     def end(self) -> None:
         """Kill all HA guests after the node has left the cluster, then disarm the watchdog.

@@ -26,7 +26,7 @@ DEVICE = Path("/dev/watchdog")
 # Environment variable with the socket path of an external supervisor that acts as the watchdog.
 SOCKET_ENV = "KVORUM_WATCHDOG"
 # Rate limit for pings, so that few datagrams queue up if the supervisor stalls.
-PET_PERIOD_S = 0.25
+PET_PERIOD_S = 0.2
 # Retry interval for opening a busy device.
 REOPEN_S = 1.0
 # sysfs attributes of the first device, readable without opening it.

@@ -29,6 +29,10 @@ class ChangeDetector:
     def is_same(self, view: View, revision: int, now: float) -> bool:
         return self._inputs is not None and self._since <= now < self._until and self._inputs == inputs(view, revision)
 
+    def valid_s(self, now: float) -> float:
+        """Return how much longer unchanged inputs need no decision."""
+        return self._until - now
+
     def keep(self, view: View, revision: int, now: float) -> None:
         self._inputs = inputs(view, revision)
         longest_s = BALANCE_S if view.options.budget.is_enabled else LONGEST_S

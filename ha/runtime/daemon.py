@@ -1,14 +1,17 @@
 """Main loop of kvorum-ha. Each round reads the state, calls the pure cores and executes their actions.
 
 The manager runs on the Raft leader and the LRM on every node. Rounds are triggered by store changes, guest process
-exits and a timer, because leases expire without a write. The store rejects actions that are based on stale state.
+exits and a timer, because leases expire without a write. Timer rounds that would change nothing are skipped (`idle`).
+The store rejects actions that are based on stale state.
 """
 
 import asyncio
 import logging
+import math
 import time
 import uuid
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -22,10 +25,12 @@ from ha.placement.balance import BalanceHistory
 from ha.quorum_grace import QuorumGrace
 from ha.slot.monitor import SlotMonitor
 from ha.status import MANAGER_STATUS, LrmStatus, ManagerStatus, lrm_status_path, render
+from ha.view import parse_config_path
 from kvorum.errors import AlreadyExists, ConfigError, KvorumError, Refused, StaleVersion
 from kvorum.node import Identity
 
 from .exit_watcher import ExitWatcher
+from .idle import IdleCheck, manager_idle_s
 from .incident_publisher import IncidentPublisher
 from .inputs import (
     KeeperFiles,
@@ -71,7 +76,14 @@ SLOW_SCAN_MESSAGE = (
 class HaLoop:
     """The HA loop of one node. It is recreated when the node's identity changes."""
 
-    def __init__(self, store: "StoreClient", identity: Identity, executor: LrmExecutor, files: KeeperFiles) -> None:
+    def __init__(
+        self,
+        store: "StoreClient",
+        identity: Identity,
+        executor: LrmExecutor,
+        files: KeeperFiles,
+        status_counter: Callable[[], int] = lambda: 0,
+    ) -> None:
         self._store = store
         self._identity = identity
         self._executor = executor
@@ -81,7 +93,9 @@ class HaLoop:
         self._absences = RemovedNodes()
         self._memory = lrm.LrmState(session=uuid.uuid4().hex)
         self._wake = asyncio.Event()
-        self._mirror = StoreCache(store, self._wake.set)
+        self._mirror = StoreCache(store, self._wake.set, self._is_urgent)
+        # The guests that were resources or had an order at the last LRM step.
+        self._managed: set[str] = set()
         # The store's recovery epoch and the task that updates the cache. None until known.
         self._epoch: int | None = None
         self._mirroring: asyncio.Task[None] | None = None
@@ -103,6 +117,9 @@ class HaLoop:
         self._shutdown: lrm.Shutdown | None = None
         self._at_rest = asyncio.Event()
         self._trouble = ""
+        self._idle = IdleCheck(status_counter, lambda: files.lease(identity.uid))
+        # For how long after this round the manager and the LRM need no other, unless an input changes.
+        self._manager_idle_s = self._lrm_idle_s = 0.0
 
     async def run(self) -> None:
         """Run rounds and background tasks until cancelled."""
@@ -113,16 +130,29 @@ class HaLoop:
                 group.create_task(IncidentPublisher(self._store).run())
                 group.create_task(self._slots.run())
                 while True:
+                    self._idle.begin_round(boottime())
+                    self._manager_idle_s = self._lrm_idle_s = 0.0
                     await self._round(group)
-                    try:
-                        async with asyncio.timeout(ROUND_S):
-                            await self._wake.wait()
-                            await asyncio.sleep(DEBOUNCE_S)
-                    except TimeoutError:
-                        pass
-                    self._wake.clear()
+                    if not (self._trouble or self._slots.is_used):
+                        self._idle.allow(min(self._manager_idle_s, self._lrm_idle_s))
+                    await self._wait_for_round()
         finally:
             self._endings.close()
+
+    async def _wait_for_round(self) -> None:
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(ROUND_S):
+                    await self._wake.wait()
+                    await asyncio.sleep(DEBOUNCE_S)
+            if self._wake.is_set() or not self._idle.may_skip(boottime()):
+                self._wake.clear()
+                return
+
+    def _is_urgent(self, path: str) -> bool:
+        """Return whether a changed file needs a round now. The configs of other guests only count as used capacity."""
+        guest = parse_config_path(path)
+        return guest is None or guest[0] in self._managed
 
     async def shut_down(self, *, is_reboot: bool, longest_s: float) -> None:
         """Apply the host shutdown policy and wait up to `longest_s` until no HA guest runs here."""
@@ -209,7 +239,7 @@ class HaLoop:
         log.warning("the cluster was recovered: reloading HA state")
         if self._mirroring is not None:
             self._mirroring.cancel()
-        self._mirror = StoreCache(self._store, self._wake.set)
+        self._mirror = StoreCache(self._store, self._wake.set, self._is_urgent)
         self._mirroring = group.create_task(self._mirror.run())
         self._parsed, self._absences, self._outage = ParseCache(), RemovedNodes(), QuorumGrace()
         self._quiet, self._history = manager.ChangeDetector(), BalanceHistory()
@@ -234,16 +264,19 @@ class HaLoop:
             log.info("this node is %s", "the manager now" if self._is_manager else "no longer the manager")
             self._fencer.begin()
         if not self._is_manager:
+            # Without quorum, `QuorumGrace` must see the leases expire.
+            self._manager_idle_s = math.inf if reading.leases.quorate else 0.0
             return
         view = manager_view(
             reading, self._identity, self._parsed, self._absences, now=boottime(), observations=self._slots.observations
         )
         view = self._outage.excuse(view, boottime(), term=reading.leases.term)
         view = with_storage_fenced(view, self._fencer.unregistered)
+        fencing = read_fence_config(reading, self._parsed)
         if view.is_quorate:
             self._fencer.look(
                 fence_candidates(view, self._slots.living),
-                read_fence_config(reading, self._parsed),
+                fencing,
                 own=self._identity.name,
                 # Witnesses count because they contribute to quorum.
                 members=len(reading.replica.members),
@@ -251,6 +284,9 @@ class HaLoop:
                 group=group,
             )
         if self._quiet.is_same(view, reading.revision, time.time()):
+            # Fence devices have timers of their own.
+            if not fencing.methods:
+                self._manager_idle_s = min(manager_idle_s(view), self._quiet.valid_s(time.time()))
             return
         # Only a decision needs the load reports, which have a record for every guest of the cluster.
         await self._loads.refresh(boottime())
@@ -315,11 +351,14 @@ class HaLoop:
 
     async def _keep_local(self, reading: StoreSnapshot, group: asyncio.TaskGroup) -> None:
         busy, session = self._memory.busy, self._memory.session
+        # A step that outlasted its round may have set this.
+        self._lrm_idle_s = 0.0
         began = self._scan_started_at = boottime()
         view, self._processes = await local_view(
             reading, self._identity, self._files, self._parsed, self._shutdown, before=self._processes
         )
         self._scan_started_at = None
+        self._managed = {*view.resources, *view.status.service_status, *view.registered}
         self._endings.watch(self._processes)
         if session != self._memory.session or self._is_old(reading, boottime() - began):
             return
@@ -328,13 +367,16 @@ class HaLoop:
             # reported as stopped and started elsewhere too. Scan again.
             self._wake.set()
             return
-        self._memory, steps = lrm.step(self._memory, view, boottime())
+        before = self._memory
+        self._memory, steps = lrm.step(before, view, boottime())
         untold = self._update_keeper(reading, view, steps)
         for action in steps.actions:
             log.info("%s: %s", action.sid, type(action).__name__.lower())
             group.create_task(self._perform(action))
         if lrm.must_write(self._memory, steps.status, view.written):
             await self._write_lrm_status(steps.status, reading)
+        elif self._memory == before and lrm.is_idle(before, view):
+            self._lrm_idle_s = math.inf
         # The keeper must know about stuck starts before shutdown continues, or it would disarm the watchdog.
         if self._shutdown is not None and steps.is_at_rest and not (untold and steps.left_behind):
             self._at_rest.set()

@@ -28,8 +28,13 @@ IDLE_TIMEOUT_S = 30.0
 
 
 class StoreCache:
-    def __init__(self, store: "StoreClient", on_change: Callable[[], None]) -> None:
+    """`on_change` is called after each change, unless it affects only a file that `is_urgent` rejects."""
+
+    def __init__(
+        self, store: "StoreClient", on_change: Callable[[], None], is_urgent: Callable[[str], bool] = lambda _path: True
+    ) -> None:
         self._store = store
+        self._is_urgent = is_urgent
         self._on_change = on_change
         self.files: dict[str, store_pb2.Entry] = {}
         # Log index up to which the cache is complete; 0 before the first load.
@@ -103,23 +108,23 @@ class StoreCache:
                 entry = change.written
                 if self._is_newer(entry.path, change.index):
                     self.files[entry.path] = entry
-                    self._changed()
+                    self._changed(entry.path)
             case "deleted":
                 path = change.deleted
                 gone = [*self._below(path), *([path] if path in self.files else [])]
                 if gone and self._is_newer(path, change.index):
                     for name in gone:
                         del self.files[name]
-                    self._changed()
+                    self._changed(path)
             case "moved":
                 source, entry = change.moved.path, change.moved.entry
                 if self._below(source):
                     return False  # a whole directory was moved
                 if self._is_newer(source, change.index) and self.files.pop(source, None) is not None:
-                    self._changed()
+                    self._changed(source)
                 if self._is_newer(entry.path, change.index):
                     self.files[entry.path] = entry
-                    self._changed()
+                    self._changed(entry.path)
         return True
 
     def _below(self, path: str) -> list[str]:
@@ -134,7 +139,8 @@ class StoreCache:
         top = path.partition("/")[0]
         return (top in ROOTS or path in FILES) and index > self._listed.get(top, 0)
 
-    def _changed(self) -> None:
+    def _changed(self, path: str = "") -> None:
         self.revision += 1
         self._frozen = None
-        self._on_change()
+        if self._is_urgent(path):
+            self._on_change()

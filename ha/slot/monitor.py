@@ -118,6 +118,10 @@ class SlotMonitor:
         return use
 
     @property
+    def is_used(self) -> bool:
+        return bool(self._storage or self._named or self._readers)
+
+    @property
     def living(self) -> frozenset[str]:
         """Members whose lease is stale in the store but whose slot writes another node still observes."""
         return frozenset(uid for one in self._others.values() for uid in one.living if uid in self._silent)
@@ -132,7 +136,7 @@ class SlotMonitor:
                         self._last_report = (await gossip.read_reports(self._store)).get(
                             self._identity.name, SlotReport()
                         )
-                    if self._storage or self._named or self._readers or self._last_report != SlotReport():
+                    if self.is_used or self._last_report != SlotReport():
                         await self._look()
                 await asyncio.sleep(READ_S)
         finally:

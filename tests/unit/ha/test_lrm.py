@@ -22,6 +22,7 @@ from ha.lrm import (
     clear_busy,
     confirm_write,
     finish,
+    is_idle,
     mark_starting,
     must_write,
     status_changed,
@@ -475,3 +476,20 @@ def test_restarted_daemon_unregisters_nothing_before_first_write() -> None:
     removed = _view(State.started, resources={}, status=ManagerStatus(), written=LrmStatus(session="before"))
     assert _step(removed)[1].register == (SID,)
     assert _step(replace(removed, written=LrmStatus(session="s")))[1].register == ()
+
+
+@pytest.mark.parametrize("state", State)
+@pytest.mark.parametrize("runs", [False, True])
+@pytest.mark.parametrize("cause", [None, "", "failed"])
+def test_an_idle_lrm_does_nothing_however_much_time_passes(state: State, runs: bool, cause: str | None) -> None:
+    view, memory = _view(state, runs=runs), LrmState(session="s")
+    if cause is not None:
+        memory = finish(memory, ActionResult(SID, "o1", is_start=True, cause=cause), 50.0)
+    memory, steps = _step(view, memory=memory)
+    is_done = (state, runs) in {(State.stopped, False), (State.error, False)} or (
+        (state, runs) == (State.started, True) and not cause
+    )
+    assert is_idle(memory, view) == is_done
+    if is_done:
+        assert _step(view, 5000.0, memory) == _step(replace(view, lease=RAN_OUT), 51.0, memory) == (memory, steps)
+        assert not is_idle(memory, replace(view, shutdown=Shutdown(is_reboot=True, since=50.0)))

@@ -1,6 +1,7 @@
 """The services over a real socket and mount, with a fake replica."""
 
 import asyncio
+import contextlib
 import dataclasses
 import errno
 import stat
@@ -14,6 +15,7 @@ import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from msgspec.structs import replace
 
+from clusterfs.change_counter import STATUS_NAME, ChangeCounterReader
 from clusterfs.client import StoreClient, SyncStoreClient
 from clusterfs.daemon import Daemon, DaemonPaths
 from clusterfs.raft import StorageDamaged
@@ -105,7 +107,7 @@ def replica_factory(fake: type[Any], groups: list[Group]) -> Any:
 
 @pytest.fixture
 async def node(tmp_path: Path, replica: Any) -> AsyncIterator[Node]:
-    places = DaemonPaths(tmp_path / "state", tmp_path / "mnt")
+    places = DaemonPaths(tmp_path / "state", tmp_path / "mnt", tmp_path / "run/mark")
     groups: list[Group] = []
     daemon = Daemon(places, make_replica=replica_factory(type(replica), groups))
     socket = tmp_path / "run/clusterfs.sock"
@@ -334,6 +336,31 @@ async def test_watches_cannot_starve_writes(node: Node, monkeypatch: pytest.Monk
         assert (await node.client.write("f", b"x")).version
         for watch in watches:
             await watch.aclose()  # type: ignore[attr-defined]
+    async with asyncio.timeout(store_service.BOOKMARK_INTERVAL_S / 2):
+        # Cancelled watches end without waiting for their next bookmark.
+        while True:
+            with contextlib.suppress(errors.QuotaExceeded):
+                assert (await anext(node.client.watch())).bookmark
+                break
+
+
+async def test_the_status_counter_changes_with_the_status_but_not_with_writes(node: Node) -> None:
+    counter = ChangeCounterReader(node.socket.with_name(STATUS_NAME)).value
+    before = counter()
+    await node.activate()
+    await node.client.status()
+    assert counter() != before
+    before = counter()
+    await node.client.write("f", b"")
+    await node.client.status()
+    assert counter() == before
+    node.group.replica.is_quorate = False
+    await node.client.status()
+    assert counter() != before, "a client has seen this status, even if no periodic check does"
+    before, node.group.replica.is_quorate = counter(), True
+    async with asyncio.timeout(10):
+        while counter() == before:
+            await asyncio.sleep(0.02)
 
 
 async def test_member_add_remove_and_failed_join_rollback(node: Node) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 import pytest
 
 from clusterfs.status import clusterlog, table
-from clusterfs.status.gossip import MAX_RRD_BYTES, Gossip
+from clusterfs.status.gossip import DIGEST_FANOUT, DIGEST_INTERVAL_S, MAX_RRD_BYTES, Gossip
 from clusterfs.status.table import Delta, Digest, GossipMessage, LogLines
 from kvorum.errors import InvalidInput, KvorumError, QuotaExceeded
 
@@ -92,7 +92,7 @@ def test_digest_is_sent_on_connect_and_periodically(node: Node) -> None:
     node.gossip.links(frozenset({"u2", "u3"}))
     assert [(type(message), uid) for message, uid in node.step()] == [(Digest, "u3")]
     node.now += 5.0
-    assert [(type(message), uid) for message, uid in node.step()] == [(Digest, None)]
+    assert [(type(message), uid) for message, uid in node.step()] == [(Digest, "u2"), (Digest, "u3")]
 
 
 def test_delta_with_gap_is_dropped_and_triggers_digest(node: Node) -> None:
@@ -204,3 +204,18 @@ def test_checksums_of_evicted_rings_are_dropped(node: Node, monkeypatch: pytest.
         node.now += 10
         node.step()
     assert len(node.gossip._checks) <= 4
+
+
+def test_periodic_digests_go_to_a_few_peers_and_reach_all_in_turn(node: Node) -> None:
+    peers = sorted(f"p{number}" for number in range(29))
+    node.gossip.links(frozenset(peers))
+    assert sorted(uid for _, uid in node.step()) == peers, "each new connection gets one"
+    reached = set()
+    for _ in range(8):
+        node.now += DIGEST_INTERVAL_S
+        sent = node.step()
+        recipients = {uid for _, uid in sent}
+        assert len(sent) == DIGEST_FANOUT
+        assert peers[sent[0][0].turn % len(peers)] in recipients, "this peer repairs the cluster log"
+        reached |= recipients
+    assert reached == set(peers)

@@ -10,13 +10,13 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from ha.keeper import core, guard
+from ha.keeper import core, guard, watchdog
 from ha.keeper.guard import Guard, LoopDelays
 from ha.keeper.incidents import Incident
 from ha.keeper.link import Call, SlotConnection, SupervisorLost
 from ha.keeper.processes import GuardedGuest, GuestProcesses, scan
 from ha.lease_state import LIVE, NONE, LeaseState, boot_id, boottime, read
-from ha.leases import FAST, PATIENT
+from ha.leases import FAST, MARGIN_S, PATIENT
 
 UID = "11111111-2222-3333-4444-555555555555"
 # Avoids the VMIDs of any lab running on the same machine.
@@ -165,7 +165,7 @@ def test_worker_exit_during_stop_is_clean(files: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("guests", "tick_s"), [([], guard.TICK_LIVE_S), ([{"sid": SID, "uuid": ""}], guard.TICK_ENDING_S)]
+    ("guests", "tick_s"), [([], guard.TICK_IDLE_S), ([{"sid": SID, "uuid": ""}], guard.TICK_ENDING_S)]
 )
 def test_polls_less_often_without_guests(files: Path, guests: list[dict[str, str]], tick_s: float) -> None:
     _lives_until(files, boottime() - 1)
@@ -174,6 +174,21 @@ def test_polls_less_often_without_guests(files: Path, guests: list[dict[str, str
     scene.guard.run()
     assert read(files / "state.json").phase == NONE
     assert scene.line.waited[-1] == tick_s
+
+
+@pytest.mark.parametrize(
+    ("age_s", "changes", "is_idle"),
+    [
+        (0.5, {}, True),
+        (1.1, {}, False),
+        (0.5, {"calling_since": 100.0}, False),
+        (0.5, {"slot": core.SlotPath(name="file")}, False),
+    ],
+)
+def test_ticks_slow_down_only_between_timely_renewals(age_s: float, changes: dict[str, object], is_idle: bool) -> None:
+    state = core.State(phase=LIVE, anchor=100.0, profile=FAST, **changes)
+    assert core.is_idle(state, 100.0 + age_s) == is_idle
+    assert guard.TICK_IDLE_S + watchdog.PET_PERIOD_S < MARGIN_S
 
 
 def test_stop_during_hung_start_keeps_watchdog_armed(files: Path) -> None:
