@@ -80,7 +80,9 @@ class JobRunner:
             guests = f" for {', '.join(map(str, plan.vmids))}" if plan.vmids else ""
             self._skip(due, [], f"the run was skipped{guests}: the previous one is still active")
         elif plan != RunPlan():
-            upid = self._tasks.start("vzdump", "", "root@pam", partial(self._run, due, plan))
+            upid = self._tasks.start(
+                "vzdump", "", "root@pam", partial(self._run, due, plan), vmids=[*plan.vmids, *plan.stranded]
+            )
             if plan.has_work:
                 self._latest[due.job] = upid
 
@@ -110,7 +112,7 @@ class JobRunner:
             await report.finish(failure=Status.skipped)
             raise TaskFailed("; ".join(report.errors))
 
-        self._tasks.start("vzdump", "", "root@pam", work)
+        self._tasks.start("vzdump", "", "root@pam", work, vmids=vmids)
 
     async def _run(self, due: DueRun, plan: RunPlan, handle: TaskHandle) -> None:
         report = self._report(due, handle, plan.vmids)

@@ -86,6 +86,10 @@ CHECKERS: Mapping[str, Checker] = {
 }
 
 
+def is_config_file(path: str) -> bool:
+    return _checker(path) is not None
+
+
 def check_file(content: bytes, path: str) -> list[Problem]:
     """Return a file's problems in line order. Raises InvalidInput if the path is not that of a config file."""
     checker = _checker(path)

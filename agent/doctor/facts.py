@@ -73,10 +73,21 @@ class Facts:
     certificates: dict[str, tuple[datetime, datetime] | None] = field(default_factory=dict)
 
 
-async def collect(paths: Paths) -> Facts:
+async def collect(paths: Paths, *, kvm_works: bool | None = None) -> Facts:
+    """Read the facts. A periodic caller passes `kvm_works`, which skips the test VM and the calls to other nodes."""
     facts = await asyncio.to_thread(_read_host, paths)
-    await asyncio.gather(_probe_kvm(facts), _read_programs(facts), _read_cluster(facts, paths))
+    facts.kvm_works = bool(kvm_works)
+    probes = [_probe_kvm(facts)] if kvm_works is None else []
+    await asyncio.gather(*probes, _read_programs(facts), _read_cluster(facts, paths, with_peers=kvm_works is None))
     return facts
+
+
+def certificate_periods(paths: Paths) -> dict[str, tuple[datetime, datetime] | None]:
+    """Return the validity period of each of this node's certificates, or None for one that cannot be read."""
+    pems = {"CA": paths.pki.ca, "node": paths.pki.certificate}
+    if paths.gateway_pem.exists():
+        pems["HTTPS"] = paths.gateway_pem
+    return {name: _validity(path) for name, path in pems.items()}
 
 
 def _read_host(paths: Paths) -> Facts:
@@ -84,9 +95,6 @@ def _read_host(paths: Paths) -> Facts:
     tcp = [line.split() for line in (_text("/proc/net/tcp") + _text("/proc/net/tcp6")).splitlines()]
     sockets = {"kvorum-clusterfs": paths.clusterfs_socket, "kvorum-agent": paths.socket, "libvirtd": LIBVIRT_SOCKET}
     locks = {"kvorum-keeper": paths.keeper / "lock", "kvorum-ha": paths.keeper / "ha.lock"}
-    pems = {"CA": paths.pki.ca, "node": paths.pki.certificate}
-    if paths.gateway_pem.exists():
-        pems["HTTPS"] = paths.gateway_pem
     device, unusable = Devices().choose()
     facts = Facts(
         now=datetime.now(UTC),
@@ -106,7 +114,7 @@ def _read_host(paths: Paths) -> Facts:
         watchdog=lease_state.read(paths.keeper / lease_state.STATE_FILE.name).watchdog
         or (str(device.path) if device else unusable and f"none: {unusable}"),
         exposed_paths=[str(path) for path in (*sockets.values(), paths.pki.key) if _is_exposed(path)],
-        certificates={name: _validity(path) for name, path in pems.items()},
+        certificates=certificate_periods(paths),
     )
     try:
         facts.identity = load_identity(paths.identity)
@@ -131,7 +139,7 @@ async def _read_programs(facts: Facts) -> None:
         facts.pooled_bytes += sum(int(size) for size in sizes.split() if size.isdecimal())
 
 
-async def _read_cluster(facts: Facts, paths: Paths) -> None:
+async def _read_cluster(facts: Facts, paths: Paths, *, with_peers: bool) -> None:
     clusterfs = LocalClusterfs(paths.clusterfs_socket)
     try:
         facts.view = view = await Membership(clusterfs).refresh()
@@ -141,7 +149,7 @@ async def _read_cluster(facts: Facts, paths: Paths) -> None:
         return
     finally:
         await clusterfs.close()
-    peers = [member for member in view.members if member.is_connected and member.uid != view.self_uid]
+    peers = [member for member in view.members if with_peers and member.is_connected and member.uid != view.self_uid]
     versions = await asyncio.gather(*(_peer_version(member, paths) for member in peers))
     facts.peer_versions = {member.name: version for member, version in zip(peers, versions, strict=True)}
 

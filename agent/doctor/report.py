@@ -15,8 +15,9 @@ log = logging.getLogger(__name__)
 _TIMEOUT_S = 20.0
 
 
-async def diagnose(paths: Paths) -> list[Check]:
-    facts = await collect(paths)
+async def diagnose(paths: Paths, *, kvm_works: bool | None = None) -> list[Check]:
+    """Run all checks. See `collect` for `kvm_works`."""
+    facts = await collect(paths, kvm_works=kvm_works)
     names = [module.name for module in pkgutil.iter_modules(features.__path__)]
     results = await asyncio.gather(*(_run_feature(name, facts, paths) for name in names))
     return [*evaluate(facts), *(check for checks in results for check in checks)]

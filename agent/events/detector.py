@@ -33,6 +33,8 @@ class Kind(StrEnum):
     task = "task"
     ha = "ha"
     config = "config"
+    # Published by `agent.health`.
+    health = "health"
 
 
 @dataclass(frozen=True, slots=True)

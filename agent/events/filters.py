@@ -1,5 +1,6 @@
 """Event visibility: callers see the events of objects that they may view. Pure."""
 
+from agent.access.authz.health import visibility
 from agent.access.authz.requirements import Principal
 from agent.access.authz.store_paths import is_private
 
@@ -20,6 +21,8 @@ def may_see(event: ClusterEvent, principal: Principal) -> bool:
             return principal.owns(event.details["user"]) or principal.may(f"/nodes/{event.node}", "Sys.Audit")
         case Kind.ha:
             return principal.may("/", "Sys.Audit")
+        case Kind.health:
+            return visibility(principal)(event.details["kind"], event.details["object"])
         case Kind.config:
             if is_private(event.subject) or is_private(event.details.get("from", "")):
                 return principal.is_trusted

@@ -4,7 +4,7 @@
 
 import json
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import aclosing, suppress
 from functools import partial, wraps
 from typing import Any
@@ -117,7 +117,9 @@ class BackupService(backup_pb2_grpc.BackupServiceServicer):
             report = Report(self._host, self.backups.notify, handle.upid, [*vmids])
             await BackupRun(self.backups, handle, options, defaults, report).run()
 
-        return pb.CreateBackupResponse(task=self._start("vzdump", str(vmids[0]) if len(vmids) == 1 else "", work))
+        return pb.CreateBackupResponse(
+            task=self._start("vzdump", str(vmids[0]) if len(vmids) == 1 else "", work, vmids)
+        )
 
     @_on_node
     async def GetBackupDefaults(
@@ -301,8 +303,9 @@ class BackupService(backup_pb2_grpc.BackupServiceServicer):
         if found is None or vmid not in found.guests:
             raise InvalidInput("an overwritten guest stays in its pool", field="pool", remedy="omit the pool")
 
-    def _start(self, task_type: str, subject: str, work: Work) -> str:
-        return self._tasks.start(task_type, subject, task_user(), work, idempotency_key=current_idempotency_key())
+    def _start(self, task_type: str, subject: str, work: Work, vmids: Iterable[int] = ()) -> str:
+        key = current_idempotency_key()
+        return self._tasks.start(task_type, subject, task_user(), work, idempotency_key=key, vmids=vmids)
 
 
 async def _authorize_restore(

@@ -29,6 +29,7 @@ TYPES = {
     Kind.task: pb.EVENT_TYPE_TASK,
     Kind.ha: pb.EVENT_TYPE_HA,
     Kind.config: pb.EVENT_TYPE_CONFIG,
+    Kind.health: pb.EVENT_TYPE_HEALTH,
 }
 _KINDS = {value: kind for kind, value in TYPES.items()}
 
@@ -52,7 +53,7 @@ class EventService(event_pb2_grpc.EventServiceServicer):
                 principal = await self._principal(caller)
                 for event in found:
                     place = event.id
-                    if (kinds is None or event.what.kind in kinds) and may_see(event.what, principal):
+                    if event.what.kind in kinds and may_see(event.what, principal):
                         yield pb.WatchEventsResponse(event=to_message(event))
             elif not await self._hub.wait(place, timeout_s=HEARTBEAT_S):
                 await self._principal(caller)
@@ -96,10 +97,11 @@ async def _read(requests: AsyncIterator[pb.WatchEventsForManyRequest], relay: Re
         )
 
 
-def kinds_of(types: Iterable["pb.EventType.ValueType"]) -> frozenset[Kind] | None:
-    """Convert event types to a filter, or None for all types. Unknown types match no events."""
+def kinds_of(types: Iterable["pb.EventType.ValueType"]) -> frozenset[Kind]:
+    """Convert event types to a filter. Unknown types match no events."""
     wanted = list(types)
-    return frozenset(_KINDS[one] for one in wanted if one in _KINDS) if wanted else None
+    # Health events must be asked for, because older clients fail on a type that they do not know.
+    return frozenset(_KINDS[one] for one in wanted if one in _KINDS) if wanted else frozenset(Kind) - {Kind.health}
 
 
 def _to_response(update: PublishedEvent | Started | Missed | Heartbeat) -> pb.WatchEventsResponse:

@@ -2,19 +2,25 @@
 
 # ruff: noqa: N802 - the methods are named by the proto
 
+import asyncio
 import math
 import os
 import time
 from collections import Counter
+from collections.abc import Sequence
 from typing import Any
 
+from agent.access.authz.authorizer import current_authorizer
+from agent.access.authz.health import visibility
 from agent.context import AgentContext
+from agent.health import exposition as health_exposition
+from agent.health.monitor import HealthMonitor
 from agent.membership.view import view_of
-from agent.metrics import exposition
+from agent.metrics import cluster_graph, exposition
 from agent.metrics.recorder import Graph, Recorder
 from agent.metrics.series import Subject, Timeframe
 from kvorum import __version__
-from kvorum.ids import guest_resource, parse_guest_resource, parse_node_resource
+from kvorum.ids import guest_resource, node_resource, parse_guest_resource, parse_node_resource
 from kvorum.v1 import metrics_pb2 as pb
 from kvorum.v1 import metrics_pb2_grpc
 
@@ -24,6 +30,7 @@ from .registry import Registry
 
 Stub = metrics_pb2_grpc.MetricsServiceStub
 
+CLUSTER_GRAPH_CACHE_S = 55.0
 _FRAMES = {
     pb.TIMEFRAME_UNSPECIFIED: Timeframe.hour,
     pb.TIMEFRAME_HOUR: Timeframe.hour,
@@ -37,12 +44,16 @@ _FRAMES = {
 
 def register(registry: Registry) -> None:
     metrics_pb2_grpc.add_MetricsServiceServicer_to_server(
-        MetricsService(registry.context, registry.guests), registry.server
+        MetricsService(registry.context, registry.guests, registry.health), registry.server
     )
 
 
 class MetricsService(metrics_pb2_grpc.MetricsServiceServicer):
-    def __init__(self, context: AgentContext, runtime: GuestRuntime) -> None:
+    def __init__(self, context: AgentContext, runtime: GuestRuntime, health: HealthMonitor) -> None:
+        self._health = health
+        # By time frame, with the monotonic time at which each was made.
+        self._cluster_graphs: dict[Timeframe, tuple[float, pb.Graph]] = {}
+        self._adding = asyncio.Lock()
         self._context = context
         self._recorder: Recorder = runtime.recorder
         self._inventory = runtime.host.inventory
@@ -56,6 +67,33 @@ class MetricsService(metrics_pb2_grpc.MetricsServiceServicer):
             return answer
         graph = await self._graph(Subject.node, "", request.timeframe)
         return pb.GetNodeGraphResponse(graph=to_message(graph, is_maximum=request.maximum))
+
+    async def GetClusterGraph(self, request: pb.GetClusterGraphRequest, context: Any) -> pb.GetClusterGraphResponse:
+        frame = _FRAMES.get(request.timeframe, Timeframe.hour)
+        # Cached, so that the calls to all nodes do not multiply with the open dashboards.
+        async with self._adding:
+            made_s, graph = self._cluster_graphs.get(frame, (-math.inf, pb.Graph()))
+            if time.monotonic() - made_s > CLUSTER_GRAPH_CACHE_S:
+                graph = await self._add_node_graphs(request.timeframe)
+                self._cluster_graphs[frame] = time.monotonic(), graph
+        return pb.GetClusterGraphResponse(graph=graph)
+
+    async def _add_node_graphs(self, timeframe: "pb.Timeframe.ValueType") -> pb.Graph:
+        own = to_message(await self._graph(Subject.node, "", timeframe), is_maximum=False)
+        members = [one for one in (await self._context.store.status()).members if not one.witness]
+        here = self._forwarding.node
+        answers, _ = await self._forwarding.ask_all(
+            [one.name for one in members if one.connected and one.name != here],
+            Stub,
+            "GetNodeGraph",
+            lambda node: pb.GetNodeGraphRequest(name=node_resource(node), timeframe=timeframe),
+        )
+        graphs = [one.graph for one in answers.values()] + [own for one in members if one.name == here]
+        by_time = [_rows(graph, cluster_graph.COLUMNS) for graph in graphs]
+        total = pb.Graph(start_seconds=own.start_seconds, step_seconds=own.step_seconds, columns=cluster_graph.COLUMNS)
+        for time_s in _rows(own, ()):
+            total.values.extend(cluster_graph.combined(rows[time_s] for rows in by_time if time_s in rows))
+        return total
 
     async def GetLoadAverage(self, request: pb.GetLoadAverageRequest, context: Any) -> pb.GetLoadAverageResponse:
         if node := self._forwarding.elsewhere(request.name):
@@ -109,7 +147,10 @@ class MetricsService(metrics_pb2_grpc.MetricsServiceServicer):
             links=view_of(status).link_states(),
             tasks=Counter(str(record.state) for record in self._context.tasks.newest_first()),
         )
+        may_see = visibility(await current_authorizer().principal())
+        problems = [one for one in self._health.problems.values() if may_see(one.kind, one.object)]
         text = exposition.render(self._recorder.latest, facts)
+        text += health_exposition.render(problems, self._health.acknowledged)
         return pb.GetMetricsResponse(content_type=exposition.CONTENT_TYPE, text=text)
 
     async def _graph(self, subject: Subject, name: str, timeframe: "pb.Timeframe.ValueType") -> Graph:
@@ -125,6 +166,16 @@ def to_message(graph: Graph, *, is_maximum: bool) -> pb.Graph:
         point = graph.points.get(graph.start_s + place * graph.step_s)
         values += (point[width:] if is_maximum else point[:width]) if point is not None else nothing
     return pb.Graph(start_seconds=graph.start_s, step_seconds=graph.step_s, columns=graph.columns, values=values)
+
+
+def _rows(graph: pb.Graph, names: Sequence[str]) -> dict[int, dict[str, float]]:
+    """Return the named columns by the Unix time of each step."""
+    width = len(graph.columns)
+    columns = {name: graph.values[place::width] for place, name in enumerate(graph.columns) if name in names}
+    return {
+        graph.start_seconds + step * graph.step_seconds: {name: values[step] for name, values in columns.items()}
+        for step in range(len(graph.values) // (width or 1))
+    }
 
 
 def fill_gaps(graph: pb.Graph, other: pb.Graph) -> None:

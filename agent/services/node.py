@@ -6,6 +6,7 @@ import asyncio
 import logging
 import os
 import time
+from collections.abc import Callable
 from dataclasses import asdict
 from functools import partial
 from pathlib import Path
@@ -13,8 +14,10 @@ from typing import Any
 
 from agent.access.caller import current_caller
 from agent.context import AgentContext
+from agent.doctor.checks import Check
 from agent.doctor.report import diagnose
 from agent.guests import bulk_power
+from agent.health.node_checks import deliver_host_checks
 from agent.host import facts, hardware
 from agent.host.commands import run
 from agent.hypervisors.counters import CounterSource
@@ -41,12 +44,23 @@ SYSTEMCTL_TIMEOUT_S = 20.0
 
 
 def register(registry: Registry) -> None:
-    node_pb2_grpc.add_NodeServiceServicer_to_server(NodeService(registry.context, registry.guests), registry.server)
+    node_pb2_grpc.add_NodeServiceServicer_to_server(
+        NodeService(registry.context, registry.guests, on_checks=partial(deliver_host_checks, registry.health)),
+        registry.server,
+    )
     registry.add_loop("node certificate", partial(node_certificate.maintain, registry.core))
 
 
 class NodeService(node_pb2_grpc.NodeServiceServicer):
-    def __init__(self, context: AgentContext, runtime: GuestRuntime, *, systemd: Path = SYSTEMD) -> None:
+    def __init__(
+        self,
+        context: AgentContext,
+        runtime: GuestRuntime,
+        *,
+        systemd: Path = SYSTEMD,
+        on_checks: Callable[[str, list[Check]], None] = lambda node, checks: None,
+    ) -> None:
+        self._on_checks = on_checks
         self._systemd = systemd
         self._context = context
         self._diagnosing = asyncio.Lock()
@@ -129,6 +143,8 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             return answer
         async with self._diagnosing:
             checks = await diagnose(self._context.paths)
+        if identity := self._context.identity():
+            self._on_checks(identity.name, checks)
         return pb.ListNodeChecksResponse(checks=[pb.NodeCheck(**asdict(check)) for check in checks])
 
     async def StartAllGuests(self, request: pb.StartAllGuestsRequest, context: Any) -> pb.StartAllGuestsResponse:

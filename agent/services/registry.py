@@ -9,6 +9,7 @@ from agent.access.authn.login import Authenticator
 from agent.context import AgentContext
 from agent.events.hub import EventHub
 from agent.guests.delete import DeletionHook
+from agent.health.monitor import HealthMonitor
 from agent.membership.core import MembershipContext
 from agent.tasks.runner import UndoHandler
 
@@ -32,6 +33,10 @@ class Registry:
     @cached_property
     def guests(self) -> GuestRuntime:
         return GuestRuntime(self.context)
+
+    @cached_property
+    def health(self) -> HealthMonitor:
+        return HealthMonitor(self.context, self.core.membership, self.events)
 
     def add_loop(self, name: str, loop: Loop) -> None:
         """Run `loop()` from agent start-up to shutdown. It is not restarted, so it must handle its own errors."""

@@ -17,6 +17,7 @@ from agent.access.caller import current_caller
 from agent.backup.archives import TYPES
 from agent.events.detector import Kind
 from agent.guests.inventory import GuestFile
+from agent.health.node_checks import ReplicaCheck
 from agent.migration.records import REPLICA
 from agent.notifications.dispatcher import Dispatcher
 from agent.notifications.watching import NotificationWatcher
@@ -52,6 +53,7 @@ def register(registry: Registry) -> None:
     replication_pb2_grpc.add_ReplicationServiceServicer_to_server(service, registry.server)
     registry.guests.source_context.replication = service.scheduler
     registry.on_guest_delete(removal.forget_guest)
+    registry.health.node_checks.append(ReplicaCheck(service.scheduler))
     registry.add_loop("replication", service.scheduler.run)
     registry.add_loop("replication events", service.watch)
 

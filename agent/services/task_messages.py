@@ -65,6 +65,7 @@ def task_filter_of(request: pb.ListTasksRequest) -> TaskFilter:
         raise InvalidInput(f"unknown task outcome {unknown[0]}", field="outcomes")
     return TaskFilter(
         vmid=request.vmid,
+        include_jobs=request.include_jobs,
         types=frozenset(request.types),
         user=request.user,
         outcomes=frozenset(_OUTCOMES[outcome] for outcome in request.outcomes),

@@ -25,6 +25,8 @@ class TaskFilter:
     """
 
     vmid: int = 0
+    # Also match the tasks that cover the guest among others.
+    include_jobs: bool = False
     types: frozenset[str] = frozenset()
     user: str = ""
     outcomes: frozenset[TaskOutcome] = frozenset()
@@ -36,7 +38,7 @@ class TaskFilter:
         upid = record.id
         return (
             not (self.running_only and record.is_over)
-            and (not self.vmid or upid.subject == str(self.vmid))
+            and (not self.vmid or upid.subject == str(self.vmid) or (self.include_jobs and self.vmid in record.vmids))
             and (not self.types or upid.type in self.types)
             and self.user in upid.user
             and (not self.outcomes or outcome(record) in self.outcomes)

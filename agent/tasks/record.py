@@ -70,6 +70,8 @@ class TaskRecord(msgspec.Struct, frozen=True, kw_only=True):
     request: str = ""
     # The ID of the originating request, as shown in logs.
     request_id: str = ""
+    # The guests of a task that covers several, such as a backup job.
+    vmids: tuple[int, ...] = ()
     # In registration order; executed in reverse.
     undo: tuple[UndoStep, ...] = ()
 

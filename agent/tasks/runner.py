@@ -9,7 +9,7 @@ import asyncio
 import logging
 import os
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -74,7 +74,14 @@ class TaskRunner:
         self._prune()
 
     def start(
-        self, task_type: str, subject: str, user: str, body: Body, *, idempotency_key: IdempotencyKey | None = None
+        self,
+        task_type: str,
+        subject: str,
+        user: str,
+        body: Body,
+        *,
+        idempotency_key: IdempotencyKey | None = None,
+        vmids: Iterable[int] = (),
     ) -> str:
         """Start a task in the background and return its UPID. Raises Refused while the agent is shutting down.
 
@@ -96,7 +103,7 @@ class TaskRunner:
             )
         )
         Upid.parse(upid)
-        record = TaskRecord(upid=upid, start_time_s=now_s, request_id=logs.request_id())
+        record = TaskRecord(upid=upid, start_time_s=now_s, request_id=logs.request_id(), vmids=tuple(vmids))
         if idempotency_key is not None:
             record = msgspec.structs.replace(record, key=idempotency_key.key, request=idempotency_key.request)
         self._files.save(record)

@@ -24,6 +24,12 @@ async def node_graph(call: Call) -> Value:
     return rows(answer.graph)
 
 
+async def cluster_graph(call: Call) -> Value:
+    request = pb.GetClusterGraphRequest(timeframe=_frame(call))
+    answer: pb.GetClusterGraphResponse = await call.agent.ask(MetricsServiceStub, "GetClusterGraph", request)
+    return rows(answer.graph)
+
+
 async def guest_graph(call: Call, kind: str) -> Value:
     guest = await find(call, kind)
     request = pb.GetGuestGraphRequest(name=guest.name, timeframe=_frame(call), maximum=call.text("cf") == _MAXIMUM)
@@ -73,6 +79,15 @@ def _graph_parameters(*more: str) -> dict[str, Schema]:
 
 
 OPERATIONS = (
+    Operation(
+        method="GET",
+        path="/cluster/rrddata",
+        summary="Get the CPU and memory usage history of all online nodes together",
+        handler=cluster_graph,
+        rpc="MetricsService/GetClusterGraph",
+        parameters={"timeframe": _graph_parameters()["timeframe"]},
+        result=_RESULT,
+    ),
     Operation(
         method="GET",
         path="/nodes/{node}/rrddata",

@@ -41,6 +41,7 @@ async def list_node_tasks(call: Call) -> Value:
     request = pb.ListTasksRequest(
         node=f"nodes/{call.text('node')}",
         vmid=call.integer("vmid"),
+        include_jobs=call.flag("include-jobs"),
         running_only=source == "active",
         page_size=max(1, min(call.integer("limit"), 1000)),
         offset=call.integer("start"),
@@ -168,6 +169,7 @@ OPERATIONS = (
         rpc="TaskService/ListTasks",
         parameters={
             **NODE_PATH,
+            "include-jobs": flag("With vmid, also list the backups that included the guest", optional=True),
             "vmid": integer(optional=True, minimum=100, maximum=999_999_999),
             "start": integer(default=0, minimum=0, maximum=2**31 - 1),
             "limit": integer(default=50, minimum=0, maximum=2**31 - 1),

@@ -53,6 +53,7 @@ _SECTIONS = {
         "session": "List and revoke login sessions.",
     },
     "Monitoring": {
+        "health": "List and acknowledge the cluster's problems.",
         "task": "List, follow and cancel tasks.",
         "watch": "Watch guests, tasks, nodes or HA resources.",
         "event": "Stream cluster events.",
@@ -85,7 +86,7 @@ _PACKAGES = {
     "availability": "ha",
     "storages": "storage backup replication volume image",
     "access": "user group role acl pool token realm",
-    "monitoring": "task watch event notification audit",
+    "monitoring": "health task watch event notification audit",
     "configuration": "get diff apply config store",
     "setup": "login context completion aliases",
 }

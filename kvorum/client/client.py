@@ -21,6 +21,7 @@ from kvorum.client.firewall import FirewallApi
 from kvorum.client.guest_agent import GuestAgentApi
 from kvorum.client.guests import GuestApi
 from kvorum.client.ha import HaApi
+from kvorum.client.health import HealthApi
 from kvorum.client.history import HistoryApi
 from kvorum.client.imports import ImportApi
 from kvorum.client.locks import LockApi
@@ -82,6 +83,7 @@ class Client:
         self.tasks = TaskApi(connection)
         self.drain = DrainApi(connection)
         self.ha = HaApi(connection)
+        self.health = HealthApi(connection)
         self.events = EventApi(connection)
         self.notifications = NotificationApi(connection)
         self.config = ConfigApi(connection)

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from kvorum.v1 import event_pb2 as pb
 
 RETRY_S = 1.0
-TYPES = ("guest", "node", "storage", "task", "ha", "config")
+TYPES = ("guest", "node", "storage", "task", "ha", "config", "health")
 
 
 @click.group()
