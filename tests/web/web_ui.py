@@ -14,6 +14,26 @@ PHONE = {"width": 390, "height": 844}
 expect.set_options(timeout=TIMEOUT_MS)
 
 
+def fill_list(field, items):
+    """Add chips, tick the items of a multiselect, or make them the whole of an ordered list."""
+    if field.evaluate("element => element.tagName") == "INPUT":
+        field.fill(" ".join(items))
+        return
+    if field.get_attribute("class") == "checklist":
+        while (ticked := field.locator("input:checked")).count():
+            ticked.first.click()
+    for item in items:
+        field.get_by_label(item, exact=True).check()
+
+
+def fill_counts(field, counts):
+    is_retention = field.get_attribute("class") == "retention"
+    for name, count in counts.items():
+        if not is_retention:
+            field.get_by_label(name, exact=True).check()
+        field.get_by_label(name if is_retention else f"Priority of {name}", exact=True).fill(str(count))
+
+
 class Ui:
     """One browser tab. `errors` collects console errors, including Content-Security-Policy violations."""
 
@@ -81,14 +101,19 @@ class Ui:
         return self.dialog.get_by_label(label, exact=True).filter(visible=True)
 
     def fill(self, values):
-        """Fill the dialog by label. Use a bool for a check box, a list for a multiselect and a Path for a file."""
+        """Fill the dialog by label.
+
+        Use a bool for a check box, a Path for a file, a list for a multiselect, an order or chips, and a dict for a
+        retention (`{"Daily": 7}`) or priorities (`{"n1": 2, "n2": ""}`).
+        """
         for label, value in values.items():
             field = self.field(label)
             if isinstance(value, bool):
                 field.set_checked(value)
             elif isinstance(value, list):
-                for choice in value:
-                    field.get_by_label(choice, exact=True).check()
+                fill_list(field, value)
+            elif isinstance(value, dict):
+                fill_counts(field, value)
             elif isinstance(value, Path):
                 field.set_input_files(value)
             elif field.evaluate("element => element.tagName") == "SELECT":
@@ -106,6 +131,24 @@ class Ui:
             "form => !form.isConnected || form.querySelector('.field-error, [role=alert]')?.textContent", form
         )
         assert outcome is True, outcome
+
+    def add(self, button, values=None):
+        """Open a form with a button, or with a `(menu, item)` pair, and submit it."""
+        if isinstance(button, tuple):
+            self.menu(*button)
+        else:
+            self.click(button)
+        self.submit(values)
+
+    def edit(self, row, values=None, action="Edit"):
+        """Open a form of a table row and submit it."""
+        self.row_action(row, action)
+        self.submit(values)
+
+    def expect_error(self, label, text):
+        """Check that the field is marked as invalid and described by this error."""
+        expect(self.field(label)).to_have_attribute("aria-invalid", "true")
+        expect(self.field(label)).to_have_accessible_description(re.compile(text))
 
     def allow_errors(self, pattern):
         """Discard the console errors that the test caused on purpose."""

@@ -49,16 +49,24 @@ export function Dialog({ title, onClose, wide, children }: DialogProps) {
   useLayoutEffect(() => {
     const dialog = ref.current;
     dialog?.showModal();
-    dialog?.querySelector<HTMLElement>("input:not([readonly]), select:enabled, textarea")?.focus();
+    dialog?.querySelector<HTMLElement>("input:enabled:not([readonly]), select:enabled, textarea")?.focus();
     return () => dialog?.close();
   }, []);
+
+  // The owner decides whether the dialog closes. A browser lets only the first Escape be cancelled.
+  function onCancel(event: Event) {
+    if (event.target !== ref.current || !event.cancelable) return;
+    event.preventDefault();
+    onClose?.();
+  }
+  function onClosed() {
+    if (!ref.current?.isConnected) return;
+    ref.current.showModal();
+    onClose?.();
+  }
+
   return (
-    <dialog
-      ref={ref}
-      class={classes(wide && "wide")}
-      aria-label={title}
-      onClose={onClose ?? (() => ref.current?.showModal())}
-    >
+    <dialog ref={ref} class={classes(wide && "wide")} aria-label={title} onCancel={onCancel} onClose={onClosed}>
       <div class="dialog-header">
         <h2>{title}</h2>
         {onClose && <Button label="Close" icon={X} iconOnly run={onClose} />}

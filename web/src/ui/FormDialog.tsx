@@ -1,10 +1,10 @@
 import type { ComponentChildren } from "preact";
-import { useLayoutEffect, useRef } from "preact/hooks";
-import { type ApiRequest, encode } from "@/api";
+import { useLayoutEffect, useRef, useState } from "preact/hooks";
+import type { ApiRequest } from "@/api";
 import { cliCommand } from "@/lib/cli";
 import { Button, classes } from "./Button";
 import { Dialog, openDialog } from "./Dialog";
-import { Copyable, Facts, Notice } from "./display";
+import { Copyable, Notice } from "./display";
 import { FormField } from "./FormField";
 import type { Values } from "./fields";
 import { TaskView } from "./tasks";
@@ -38,9 +38,20 @@ function Failure({ text, rebase }: { text: string; rebase?: () => unknown }) {
   );
 }
 
-function Review({ request, secrets }: { request: ApiRequest; secrets: string[] }) {
-  const entries = [...encode(request.params)].map(([name, value]) => [name, secrets.includes(name) ? "***" : value]);
-  return <Facts items={Object.fromEntries(entries)} />;
+function DiscardPrompt({ keep, discard }: { keep: () => void; discard: () => void }) {
+  const element = useRef<HTMLDivElement>(null);
+  useLayoutEffect(() => {
+    const previous = document.activeElement as HTMLElement | null;
+    element.current?.querySelector("button")?.focus();
+    return () => previous?.focus();
+  }, []);
+  return (
+    <div ref={element} class="dialog-footer discard warning" role="alertdialog" aria-label="Discard your changes?">
+      <strong>Discard your changes?</strong>
+      <Button label="Keep editing" run={keep} />
+      <Button label="Discard" danger run={discard} />
+    </div>
+  );
 }
 
 function FormDialog<Response>({ form, loaded, close }: { form: Form<Response>; loaded: Values; close: () => void }) {
@@ -49,29 +60,28 @@ function FormDialog<Response>({ form, loaded, close }: { form: Form<Response>; l
   const element = useRef<HTMLFormElement>(null);
   const focus = (selector: string) => element.current?.querySelector<HTMLElement>(selector)?.focus();
   useLayoutEffect(() => focus(step === REVIEW_STEP ? "[type=submit]" : ".wizard .field:not([hidden]) [name]"), [step]);
-  useLayoutEffect(() => focus("[aria-invalid=true]"), [state.rejections]);
+  useLayoutEffect(() => focus("[aria-invalid=true]:not(fieldset), [aria-invalid=true] input"), [state.rejections]);
 
   const secrets = fields.filter((field) => field.secret || field.type === "password").map((field) => field.name);
   const command = form.cli?.(state.submitted) ?? (request && cliCommand(request, secrets));
   const isTaskRunning = busy && Boolean(upid);
+  const danger = typeof form.danger === "function" ? form.danger(state.submitted) : form.danger;
+  const [asking, setAsking] = useState(false);
+  const dismiss = () => (state.isDirty && !busy ? setAsking(!asking) : close());
 
   function onSubmit(event: Event) {
     event.preventDefault();
+    setAsking(false);
     state.submit();
   }
 
   return (
-    <Dialog title={form.title} onClose={close} wide={Boolean(step)}>
+    <Dialog title={form.title} onClose={dismiss} wide={Boolean(step)}>
       <form ref={element} class={classes(step && "wizard")} noValidate onSubmit={onSubmit}>
         {step && (
           <nav class="steps" aria-label="Steps">
             {steps.map((name) => (
-              <button
-                key={name}
-                type="button"
-                aria-current={name === step && "step"}
-                onClick={() => state.setStep(name)}
-              >
+              <button key={name} type="button" aria-current={name === step && "step"} onClick={() => state.goTo(name)}>
                 {name}
               </button>
             ))}
@@ -79,7 +89,8 @@ function FormDialog<Response>({ form, loaded, close }: { form: Form<Response>; l
         )}
         <div class="dialog-body">
           {state.failure && <Failure text={state.failure} rebase={form.load && state.rebase} />}
-          {form.intro && (form.danger ? <Notice tone="warning">{form.intro}</Notice> : <div>{form.intro}</div>)}
+          {form.intro &&
+            (form.danger === true ? <Notice tone="warning">{form.intro}</Notice> : <div>{form.intro}</div>)}
           <div class="fields" hidden={isTaskRunning || !fields.length || step === REVIEW_STEP}>
             {fields.map((field) => (
               <FormField
@@ -88,12 +99,16 @@ function FormDialog<Response>({ form, loaded, close }: { form: Form<Response>; l
                 values={state.values}
                 error={state.errors[field.name]}
                 hidden={field.step !== step || (field.advanced && !state.advanced)}
-                onChange={(value) => state.change(field, value)}
+                isEdited={state.edited.has(field.name)}
+                onChange={(value, byUser) => state.change(field, value, byUser)}
+                onProblem={(text) => state.problems.set(field.name, text)}
+                set={state.set}
               />
             ))}
           </div>
-          {!isTaskRunning && step === REVIEW_STEP && request && <Review request={request} secrets={secrets} />}
+          {!isTaskRunning && step === REVIEW_STEP && form.review?.(state.submitted)}
           {!isTaskRunning && form.preview?.(state.submitted)}
+          {!busy && state.blocked && <Notice tone="warning">{state.blocked}</Notice>}
           {upid && <TaskView key={upid} upid={upid} />}
           {command && (
             <details class="cli">
@@ -102,18 +117,23 @@ function FormDialog<Response>({ form, loaded, close }: { form: Form<Response>; l
             </details>
           )}
         </div>
-        <div class="dialog-footer">
+        {asking && <DiscardPrompt keep={() => setAsking(false)} discard={close} />}
+        <div class="dialog-footer" hidden={asking}>
           {fields.some((field) => field.advanced && field.step === step) && (
             <label class="inline">
               <input type="checkbox" checked={state.advanced} onChange={() => state.setAdvanced(!state.advanced)} />
               Advanced
             </label>
           )}
-          <Button label={busy ? "Continue in background" : "Cancel"} run={close} />
+          <Button label={busy ? "Continue in background" : "Cancel"} run={step ? dismiss : close} />
           {step && step !== steps[0] && !busy && (
-            <Button label="Back" run={() => state.setStep(steps[steps.indexOf(step) - 1])} />
+            <Button label="Back" run={() => state.goTo(steps[steps.indexOf(step) - 1])} />
           )}
-          <button type="submit" class={classes("button primary", form.danger && "danger")} aria-disabled={busy}>
+          <button
+            type="submit"
+            class={classes("button primary", danger && "danger")}
+            aria-disabled={busy || Boolean(state.blocked)}
+          >
             {busy && <span class="spinner" />}
             {state.nextStep ? "Next" : (form.submitLabel ?? "Save")}
           </button>

@@ -1,8 +1,17 @@
 /** Form field definitions, and the conversion of form values to request parameters. */
+import type { ComponentChildren } from "preact";
 import type { Params } from "@/api";
 
 export type Values = Record<string, unknown>;
-export type Option = string | { value: string; label: string };
+export interface Choice {
+  value: string;
+  label: string;
+  /** Secondary text after the label. */
+  detail?: string;
+  /** The reason why it cannot be chosen. */
+  disabled?: string | false;
+}
+export type Option = string | Choice;
 
 export interface Field {
   /** The request parameter. The server's error for it is shown at this field. */
@@ -10,12 +19,33 @@ export interface Field {
   label: string;
   /**
    * The default is a text input, or a select if there are `options`; "text" with `options` only suggests them.
-   * Values: checkbox 1 or 0, multiselect a comma-separated string, lines an array, date Unix seconds, file a File.
+   * Values are strings as the API takes them, such as `a,b` for a list, `keep-daily=7` or `n1:2,n2`.
+   * The exceptions: checkbox 1 or 0, lines an array, date Unix seconds, file a File.
+   * A heading starts a section. It has no control, only its label and `note`.
    */
-  type?: "text" | "password" | "number" | "checkbox" | "multiselect" | "textarea" | "lines" | "date" | "file";
+  type?:
+    | "text"
+    | "password"
+    | "number"
+    | "checkbox"
+    | "textarea"
+    | "lines"
+    | "date"
+    | "file"
+    | "multiselect"
+    | "order"
+    | "chips"
+    | "retention"
+    | "schedule"
+    | "priorities"
+    | "heading";
   options?: Option[] | ((values: Values) => Option[] | Promise<Option[]>);
   /** Reload the options when one of these fields changes. */
   dependsOn?: string[];
+  /** Also reload the options when the cluster changes. */
+  live?: boolean;
+  /** What joins the items of a multiselect, order or chips field. The default is a comma. */
+  separator?: string;
   default?: unknown;
   /** Shown while the field is unset, but not submitted. */
   implied?: unknown;
@@ -26,10 +56,16 @@ export interface Field {
   /** Mask the value in the CLI command. Passwords are always masked. */
   secret?: boolean;
   hint?: string;
-  /** For a select, the label of the empty choice. */
+  /** Live content above the field. */
+  above?: (values: Values) => ComponentChildren;
+  /** Live content below the field. `set` changes any field as if the user had done it. */
+  note?: (values: Values, set: (name: string, value: unknown) => void) => ComponentChildren;
+  /** For a select, the label of the empty choice. A required select without one preselects its first option. */
   placeholder?: string;
   min?: number;
   max?: number;
+  /** Let a number have a fraction. */
+  decimal?: boolean;
   /** Use the full width of the dialog. */
   wide?: boolean;
   advanced?: boolean;
@@ -39,9 +75,15 @@ export interface Field {
   errorKey?: string;
   /** Show and submit the field only if this returns true. */
   when?: (values: Values) => unknown;
+  /** Return the properties of this field that depend on other values, such as `required`. */
+  override?: (values: Values) => Partial<Field>;
   /** Return values to set in other fields after this one changes. */
   onChange?: (values: Values) => Values | undefined;
-  /** Return an error message if the value is invalid. */
+  /** Like `onChange`, but fields that the user has edited keep their value. */
+  suggest?: (values: Values) => Values | undefined;
+  /** Clear the value when one of these fields changes. A confirmation must not outlive its target. */
+  resetOn?: string[];
+  /** Return an error message if the value is invalid. For chips, it is called with each item. */
   validate?: (value: unknown, values: Values) => string | false | undefined;
 }
 
@@ -53,22 +95,22 @@ export function labelled(labels: Record<string, string>): Option[] {
   return Object.entries(labels).map(([value, label]) => ({ value, label }));
 }
 
-export function fieldError(field: Field, values: Values): string | undefined {
-  const value = values[field.name];
-  if (field.readOnly) return undefined;
-  if (isBlank(value)) return field.required ? "This field is required." : undefined;
-  if (field.min !== undefined && Number(value) < field.min) return `The minimum is ${field.min}.`;
-  if (field.max !== undefined && Number(value) > field.max) return `The maximum is ${field.max}.`;
-  return field.validate?.(value, values) || undefined;
+export const toChoice = (option: Option): Choice =>
+  typeof option === "string" ? { value: option, label: option } : option;
+
+/** Return the value of a field without the white space that means nothing. */
+export function cleanValue({ type }: Field, value: unknown): unknown {
+  if (Array.isArray(value)) return value.filter(Boolean);
+  return type === "number" && typeof value === "string" ? value.trim() : value;
 }
 
 /** Return the values to submit: those of the editable fields, with undefined for blank ones. */
 export function submittedValues(fields: Field[], values: Values): Values {
   const editable = fields.filter((field) => !field.readOnly);
   return Object.fromEntries(
-    editable.map(({ name }) => {
-      const value = Array.isArray(values[name]) ? values[name].filter(Boolean) : values[name];
-      return [name, isBlank(value) ? undefined : value];
+    editable.map((field) => {
+      const value = cleanValue(field, values[field.name]);
+      return [field.name, isBlank(value) ? undefined : value];
     }),
   );
 }

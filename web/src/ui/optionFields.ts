@@ -24,7 +24,9 @@ export interface OptionDefinition {
   advanced: boolean;
 }
 
-function inputType({ type, choices, separator, secret, multiline }: OptionDefinition): Field["type"] {
+function inputType({ name, type, choices, separator, secret, multiline }: OptionDefinition): Field["type"] {
+  if (name === "prune-backups") return "retention";
+  if (name === "schedule") return "schedule";
   if (type === "boolean") return "checkbox";
   if (type === "integer" || type === "number") return "number";
   if (multiline) return "textarea";
@@ -43,7 +45,9 @@ export function optionField(option: OptionDefinition): Field {
     secret,
     required,
     advanced,
-    hint: option.description,
+    // The description of a retention starts with its syntax, which the control hides.
+    hint: type === "retention" ? option.description.match(/Default:.*/)?.[0] : option.description,
+    decimal: option.type === "number",
     createOnly: option.fixed,
     options: choices.length ? choices : undefined,
     min: option.minimum,

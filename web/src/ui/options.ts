@@ -2,7 +2,7 @@
 import { get, type Params, type Result, url } from "@/api";
 import { bytes, splitList } from "@/lib/format";
 import { can, guestLabel, guests, nodes, storagePath, storages } from "@/state";
-import type { Option } from "./fields";
+import type { Choice, Option } from "./fields";
 
 export const nodeOptions = (): Option[] => nodes.value.map(({ node }) => node);
 export const guestOptions = (): Option[] =>
@@ -13,7 +13,7 @@ export function listOptions(path: string, key: string, params?: Params): () => P
   return async () => (await get<Params[]>(path, params)).map((row) => String(row[key]));
 }
 
-function storagesFor(node: unknown, content: string) {
+export function storagesFor(node: unknown, content: string) {
   return storages.value.filter(
     (entry) => entry.node === node && entry.status === "available" && splitList(entry.content).includes(content),
   );
@@ -24,20 +24,47 @@ export function storageOptions(node: unknown, content: string): Option[] {
   return storagesFor(node, content)
     .filter(({ storage }) => can(`/storage/${storage}`, "Datastore.AllocateSpace"))
     .sort((a, b) => (b.shared ?? 0) - (a.shared ?? 0))
-    .map(({ storage, maxdisk = 0, disk = 0 }) => ({
+    .map(({ storage, avail }) => ({
       value: storage,
-      label: `${storage} (${bytes(maxdisk - disk)} free)`,
+      label: avail === undefined ? storage : `${storage} (${bytes(avail)} free)`,
     }));
 }
 
-export async function volumeOptions(node: unknown, content: string): Promise<Option[]> {
+/** Turn `local:iso/debian.iso` into "debian.iso on local". */
+export function volumeLabel(volid: string): string {
+  const [, storage, name] = volid.match(/^([^/:]+):(?:.*\/)?(.+)$/) ?? [];
+  return storage ? `${name} on ${storage}` : volid;
+}
+
+export async function volumeOptions(node: unknown, content: string): Promise<Choice[]> {
   type Volumes = Result<"/nodes/{node}/storage/{storage}/content">;
   const lists = await Promise.all(
     storagesFor(node, content).map((storage) => get<Volumes>(`${storagePath(storage)}/content`, { content })),
   );
-  return lists.flat().map(({ volid }) => volid);
+  return lists.flat().map(({ volid, size }) => ({ value: volid, label: volumeLabel(volid), detail: bytes(size) }));
 }
 
 export async function bridgeOptions(node: unknown): Promise<Option[]> {
-  return node ? listOptions(url`/nodes/${node}/network`, "iface", { type: "any_bridge" })() : [];
+  if (!node) return [];
+  const bridges = await get<Result<"/nodes/{node}/network">>(url`/nodes/${node}/network`, { type: "any_bridge" });
+  return bridges.map(({ iface, exists }) => ({
+    value: iface,
+    label: iface,
+    disabled: exists === 0 && "not applied yet",
+  }));
+}
+
+export const IN_MAINTENANCE = "in maintenance";
+
+/** List the online nodes as places for a new guest, with their free memory or maintenance mode. */
+export async function placementOptions(): Promise<Choice[]> {
+  // A user who may not read the HA status can still choose a node.
+  const status = await get<Result<"/cluster/ha/status/details">>("/cluster/ha/status/details").catch(() => undefined);
+  const inMaintenance = status?.nodes.filter((node) => node.maintenance).map(({ name }) => name.replace("nodes/", ""));
+  return nodes.value
+    .filter((node) => node.status === "online")
+    .map(({ node, maxmem, mem = 0 }) => {
+      const free = maxmem ? `${bytes(maxmem - mem)} memory free` : undefined;
+      return { value: node, label: node, detail: inMaintenance?.includes(node) ? IN_MAINTENANCE : free };
+    });
 }

@@ -2,10 +2,12 @@
 import type { ComponentChildren } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { ApiError, type ApiRequest, errorText, send } from "@/api";
+import { formatProperties } from "@/lib/properties";
 import { isUpid } from "@/state/tasks";
-import { changedValues, type Field, fieldError, submittedValues, type Values } from "./fields";
+import { changedValues, type Field, isBlank, submittedValues, type Values } from "./fields";
 import { reportTask } from "./tasks";
 import { toast } from "./toasts";
+import { fieldError, placeErrors } from "./validation";
 
 export interface Form<Response = unknown> {
   title: string;
@@ -18,7 +20,13 @@ export interface Form<Response = unknown> {
   /** Content below the fields, such as the result of a preflight check. */
   preview?: (values: Values) => ComponentChildren;
   submitLabel?: string;
-  danger?: boolean;
+  danger?: boolean | ((values: Values) => boolean);
+  /** Return the reason why the server would refuse these values. The form then cannot be submitted. */
+  blocked?: (values: Values) => string | false | undefined;
+  /** The last step of a wizard. */
+  review?: (values: Values) => ComponentChildren;
+  /** The message after a request that starts no task. A form with `onDone` has none by default. */
+  done?: string | false;
   /** Build the request. It is also shown as a CLI command, so it must accept incomplete values. */
   request?: (values: Values, initial: Values) => ApiRequest;
   /** Run this instead of sending `request`. */
@@ -33,8 +41,26 @@ export const REVIEW_STEP = "Review";
 
 function withDefaults(fields: Field[] = [], loaded: Values): Values {
   const values = { ...loaded };
-  for (const field of fields) values[field.name] ??= field.default;
+  for (const { name, type, default: fallback } of fields) {
+    const value = values[name] ?? fallback;
+    // Some routes return a retention as an object.
+    values[name] = type === "retention" && value instanceof Object ? formatProperties(value as Values) : value;
+  }
   return values;
+}
+
+/** Return the values after one field has changed. `edited` names the fields that the user has filled. */
+function afterChange(fields: Field[], old: Values, field: Field, value: unknown, edited: Set<string>): Values {
+  const next = { ...old, [field.name]: value };
+  const suggested = Object.entries(field.suggest?.(next) ?? {}).filter(([name]) => !edited.has(name));
+  Object.assign(next, Object.fromEntries(suggested), field.onChange?.(next));
+  for (const { name, resetOn } of fields)
+    if (resetOn?.some((other) => next[other] !== old[other])) next[name] = undefined;
+  return next;
+}
+
+function doneText<Response>({ done, onDone, title, submitLabel }: Form<Response>): string | false {
+  return done ?? (!onDone && `${title}: ${submitLabel ? "done" : "saved"}`);
 }
 
 export function useForm<Response>(form: Form<Response>, loaded: Values, close: () => void) {
@@ -46,7 +72,11 @@ export function useForm<Response>(form: Form<Response>, loaded: Values, close: (
   const [upid, setUpid] = useState("");
   const [advanced, setAdvanced] = useState(false);
   const [step, setStep] = useState(form.fields?.[0]?.step);
+  const [touched, setTouched] = useState(false);
   const [rejections, setRejections] = useState(0);
+  const [edited] = useState(new Set<string>());
+  /** Errors that only a field's control can find, because it holds the loaded options. */
+  const [problems] = useState(new Map<string, string | undefined>());
   const isOpen = useRef(true);
   useEffect(
     () => () => {
@@ -55,18 +85,27 @@ export function useForm<Response>(form: Form<Response>, loaded: Values, close: (
     [],
   );
 
-  const fields = (form.fields ?? []).filter((field) => !field.when || field.when(values));
+  const fields = (form.fields ?? [])
+    .filter((field) => !field.when || field.when(values))
+    .map((field) => ({ ...field, ...field.override?.(values) }));
   const steps = step ? [...new Set(fields.flatMap((field) => field.step ?? [])), REVIEW_STEP] : [];
   const nextStep = step && steps.at(steps.indexOf(step) + 1);
   const submitted = submittedValues(fields, values);
   const request = form.request?.(submitted, initial);
 
-  function change(field: Field, value: unknown) {
-    setValues((old) => {
-      const next = { ...old, [field.name]: value };
-      return { ...next, ...field.onChange?.(next) };
-    });
+  const blocked = !nextStep && form.blocked?.(submitted);
+
+  function change(field: Field, value: unknown, byUser = true) {
+    if (byUser && !isBlank(value)) edited.add(field.name);
+    else edited.delete(field.name);
+    // A preselected value is no reason to ask before closing.
+    if (byUser) setTouched(true);
+    setValues((old) => afterChange(form.fields ?? [], old, field, value, edited));
     setErrors((old) => ({ ...old, [field.name]: undefined }));
+  }
+
+  function set(name: string, value: unknown) {
+    change(form.fields?.find((field) => field.name === name) ?? { name, label: name }, value);
   }
 
   /** Show each field's error and reveal the first one. Returns true if there is any. */
@@ -81,16 +120,23 @@ export function useForm<Response>(form: Form<Response>, loaded: Values, close: (
   }
 
   function showFailure(error: unknown) {
-    const byName = error instanceof ApiError ? error.fields : {};
-    const shown = showErrors((field) => byName[field.name] ?? byName[field.errorKey ?? ""]);
-    const hasField = (name: string) => fields.some((field) => name === field.name || name === field.errorKey);
-    if (!shown || !Object.keys(byName).every(hasField)) setFailure(errorText(error));
+    const { byField, others } = placeErrors(fields, values, error instanceof ApiError ? error.fields : {});
+    const shown = showErrors((field) => byField[field.name]);
+    if (!shown || others.length) setFailure(others.join("\n") || errorText(error));
+  }
+
+  const errorOf = (field: Field) => fieldError(field, values) ?? problems.get(field.name);
+
+  /** Open a wizard step. Moving forward needs all steps before it to be valid. */
+  function goTo(target: string) {
+    const isBefore = (name = "") => steps.indexOf(name) < steps.indexOf(target);
+    if (busy || (isBefore(step) && showErrors((field) => (isBefore(field.step) ? errorOf(field) : undefined)))) return;
+    setStep(target);
   }
 
   async function submit() {
-    if (busy || showErrors((field) => (nextStep && field.step !== step ? undefined : fieldError(field, values))))
-      return;
-    if (nextStep) return setStep(nextStep);
+    if (nextStep) return goTo(nextStep);
+    if (busy || showErrors(errorOf) || blocked) return;
     setBusy(true);
     setFailure("");
     setUpid("");
@@ -100,6 +146,9 @@ export function useForm<Response>(form: Form<Response>, loaded: Values, close: (
       if (isUpid(response)) {
         setUpid(response);
         await reportTask(response);
+      } else if (request?.method !== "GET") {
+        const text = doneText(form);
+        if (text) toast(text);
       }
       if (isOpen.current || !isUpid(response)) form.onDone?.(response as Response, submitted);
       close();
@@ -134,8 +183,13 @@ export function useForm<Response>(form: Form<Response>, loaded: Values, close: (
     steps,
     step,
     nextStep,
-    setStep,
+    goTo,
+    blocked,
+    edited,
+    problems,
+    isDirty: touched && Object.keys(changedValues(values, initial)).length > 0,
     change,
+    set,
     submit,
     rebase,
   };
