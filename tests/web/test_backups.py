@@ -11,7 +11,7 @@ def test_guest_is_backed_up_and_restored(ui, client):
     client.tasks.wait(client.guests.create(300, GUEST_KIND_VM, micro("local")))
     ui.go("datacenter/backups")
     ui.click("Add backup job")
-    ui.submit({"Name": "annual", "Schedule": "yearly", "Storage": "shared", "Retention": "keep-last=2"})
+    ui.submit({"Name": "annual", "Schedule": "yearly", "Storage": "shared", "Retention": {"Last": 2}})
     ui.row_action("yearly", "Edit")
     ui.submit({"Schedule": "12-31"})
     assert [(300 in job.vmids, job.options["prune-backups"]) for job in client.backups.jobs()] == [

@@ -31,7 +31,7 @@ def test_a_restic_storage_is_added_and_edited(ui, api, client):
     ui.submit({"Name": "vault", "Repository": "/srv/shared/vault", "Password": "correct horse", "Disabled": True})
     ui.row_action("vault", "Edit")
     expect(ui.field("Repository")).not_to_be_editable()
-    ui.submit({"Retention": "keep-last=2"})
+    ui.submit({"Retention": {"Last": 2}})
     assert dict(next(one for one in client.storages.list() if one.storage == "vault").options) == {
         "repository": "/srv/shared/vault",
         "content": "backup",

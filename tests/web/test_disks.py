@@ -28,10 +28,10 @@ def test_a_disk_is_reassigned(ui, api, client):
     client.tasks.wait(client.guests.create(402, GUEST_KIND_VM, {"scsi0": "local:0.001"}, node="n1"))
     client.tasks.wait(client.guests.create(403, GUEST_KIND_VM, {"memory": "16"}, node="n1"))
     ui.go("guest/402/hardware")
-    ui.row_action("vm-402-disk-0", "Reassign to another guest")
-    ui.submit({"Target guest ID": 403, "Key in the target guest": "virtio1"})
-    expect(ui.row("vm-402-disk-0")).to_have_count(0)
-    assert api.nodes("n1").qemu(403).config.get()["virtio1"].startswith("local:403/vm-403-disk-0.qcow2")
+    ui.row_action("scsi0", "Reassign to another guest")
+    ui.submit({"Target guest": "403", "Attach as": "virtio0"})
+    expect(ui.row("scsi0")).to_have_count(0)
+    assert api.nodes("n1").qemu(403).config.get()["virtio0"].startswith("local:403/vm-403-disk-0.qcow2")
     for vmid in (402, 403):
         client.tasks.wait(client.guests.delete(vmid))
 

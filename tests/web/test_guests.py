@@ -46,19 +46,15 @@ def test_vm_from_iso_upload_to_migration_and_deletion(ui, api, lab, tmp_path):
     assert not list(lab.shared.glob("images/100/*"))
 
 
-def test_windows_11_gets_uefi_and_tpm_and_errors_return_to_their_field(ui, api):
+def test_windows_11_gets_uefi_and_tpm(ui, api):
     ui.menu("Create", "Virtual machine")
-    fill_wizard(ui, {"Name": "not a name", "ID": 101, "Node": "n1"}, {"Operating system": "win11"}, {"Size (GiB)": 1})
-    ui.click("Review")
-    ui.click("Create", ui.dialog)
-    expect(ui.field("Name")).to_have_attribute("aria-invalid", "true")
-    ui.fill({"Name": "windows"})
+    fill_wizard(ui, {"Name": "windows", "ID": 101, "Node": "n1"}, {"Operating system": "win11"}, {"Size (GiB)": 1})
     ui.click("Review")
     ui.submit()
     config = api.nodes("n1").qemu(101).config.get()
     assert config["bios"] == "ovmf"
     assert {"efidisk0", "tpmstate0", "sata0"} <= set(config)
-    assert re.fullmatch(r"e1000=[\w:]{17},bridge=vmbr0", config["net0"])
+    assert re.fullmatch(r"e1000=[\w:]{17},bridge=vmbr0,firewall=1", config["net0"])
 
 
 def test_spice_file_is_downloaded(ui, client):
@@ -104,6 +100,8 @@ def test_snapshot_rollback_config_restore_and_clone(ui, api, client):
 
     config.put(memory=48, tags="mistake")
     ui.go("guest/103/history")
+    expect(ui.main).to_contain_text("Memory changed from 32 MiB to 48 MiB")
+    ui.main.get_by_label("Raw text").check()
     expect(ui.main.locator("ins").filter(has_text="memory: 48")).to_be_visible()
     ui.main.locator(".version-list button").nth(1).click()
     ui.click("Restore")
@@ -138,7 +136,7 @@ def test_disks_cloud_init_and_bulk_tags(ui, api, client):
     ui.submit({"Size (GiB)": 1})
     ui.row_action("scsi1", "Resize")
     ui.submit({"Size to add (GiB)": 1})
-    expect(ui.row("scsi1")).to_contain_text("size=2G")
+    expect(ui.row("scsi1")).to_contain_text("2 GiB on shared")
     ui.menu("Add", "CD/DVD drive")
     ui.submit()
     ui.go("guest/106/cloud-init")

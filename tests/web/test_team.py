@@ -29,7 +29,7 @@ def snapshot_clone_back_up_and_restore(ui, vmid):
     ui.click("Back up now")
     ui.submit({"Notes": "daily"})
     ui.row_action("daily", "Restore")
-    ui.submit({"Overwrite the existing guest": True})
+    ui.submit({f"Enter {vmid} to confirm": vmid})
     ui.row_action("daily", "Restore")
     ui.submit({"Guest ID": vmid + 2})
 

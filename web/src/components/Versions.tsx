@@ -1,4 +1,5 @@
 import { diffLines } from "diff";
+import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
 import type { Row } from "@/api";
 import { dateTime } from "@/lib/format";
@@ -50,9 +51,14 @@ export function Diff({ before, after }: { before: string; after: string }) {
 export function Versions({
   versions,
   restore,
+  toolbar,
+  compare = (before, after) => <Diff before={before?.content ?? ""} after={after.content} />,
 }: {
   versions: Version[];
   restore: (version: Version) => Omit<Action, "label">;
+  toolbar?: ComponentChildren;
+  /** Show what differs between two versions. The first version has no `before`. */
+  compare?: (before: Version | undefined, after: Version) => ComponentChildren;
 }) {
   const [index, setIndex] = useState<number>();
   const [mode, setMode] = useState<(typeof MODES)[number]>("this change");
@@ -92,6 +98,7 @@ export function Versions({
         flush
         toolbar={
           <>
+            {toolbar}
             <Segmented label="Compare" options={MODES} value={mode} onChange={setMode} />
             <Button
               label="Restore"
@@ -102,11 +109,7 @@ export function Versions({
           </>
         }
       >
-        {mode === "this change" ? (
-          <Diff before={versions[position + 1]?.content ?? ""} after={selected.content} />
-        ) : (
-          <Diff before={selected.content} after={versions[0].content} />
-        )}
+        {mode === "this change" ? compare(versions[position + 1], selected) : compare(selected, versions[0])}
       </Card>
     </div>
   );

@@ -25,9 +25,9 @@ const targets = () => [
 ];
 
 const fields = ({ schedule, backup }: BackupOptions, job?: Job): Field[] => [
-  { name: "id", label: "Name", required: true },
+  { name: "id", label: "Name", required: true, wide: true },
   ...backupFields([...schedule, ...backup], !job, {
-    schedule: { type: "text", default: "21:00", options: ["hourly", "21:00", "mon..fri 2:30", "sun 1:00", "monthly"] },
+    schedule: { default: "21:00", hint: undefined },
     storage: { required: true, options: targets },
     all: { default: job ? 0 : 1 },
     exclude: { type: "multiselect", options: guestOptions, when: ({ all }) => isChecked(all) },

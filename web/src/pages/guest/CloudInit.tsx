@@ -18,8 +18,15 @@ const SSH_KEYS: Field = {
 
 const hasDrive = (config: Config) =>
   Object.entries(config).some(([key, value]) => deviceOf(key, value) === DEVICES.cloudinit);
-/** The config stores the keys percent-encoded. */
-const decodedKeys = ({ sshkeys = "" }: Config) => decodeURIComponent(String(sshkeys)).trim();
+
+/** The config stores the keys percent-encoded. A hand-edited file may have a stray percent sign. */
+function decodedKeys({ sshkeys = "" }: Config): string {
+  try {
+    return decodeURIComponent(String(sshkeys)).trim();
+  } catch {
+    return String(sshkeys);
+  }
+}
 
 function editKeys(guest: Guest) {
   return openForm({
@@ -38,7 +45,7 @@ function settings(guest: Guest, config: Config): Setting[] {
     single({ name: "cipassword", label: "Password", type: "password" }, PRIVILEGE),
     {
       ...single({ ...SSH_KEYS, name: "sshkeys" }, PRIVILEGE),
-      text: (values) => decodedKeys(values).replace(/AAAA\S+(\S{8})/g, "…$1"),
+      describe: (values) => ({ text: decodedKeys(values).replace(/AAAA\S+(\S{8})/g, "…$1") }),
       edit: { label: "Edit", run: () => editKeys(guest) },
     },
     { label: "DNS", privilege: PRIVILEGE, fields: DNS },

@@ -1,84 +1,104 @@
 import { CircuitBoard, Cpu, Database, MemoryStick, Microchip, Monitor, Plus } from "lucide-preact";
-import { type Guest, put } from "@/api";
-import { bytes, compareText, plural } from "@/lib/format";
-import { parseProperties } from "@/lib/properties";
+import { type Guest, get, put, url } from "@/api";
+import { compareText } from "@/lib/format";
 import { guestLabel } from "@/state";
-import { type Action, confirmAction, type Field, Menu, openForm } from "@/ui";
-import { blocked, type Config, collapse, configPath, freeKey, isDisk, loadConfig, withErrorKeys } from "./config";
+import { type Action, confirmAction, type Field, Menu, type Option, openForm } from "@/ui";
+import {
+  blocked,
+  type Config,
+  collapse,
+  configPath,
+  freeKey,
+  isDisk,
+  loadConfig,
+  withDevice,
+  withErrorKeys,
+} from "./config";
+import { asSentence, describeCpu, describeMemory, describeOption, machineText } from "./describe";
 import { DEVICES, type Device, deviceOf } from "./devices";
 import { addCloudInitDrive, addDisk, addEfiDisk, addTpm, attachDisk, diskActions, importDisk } from "./disks";
-import { BALLOON, CORES, CPU_TYPE, DISPLAY, FIRMWARE, MACHINE, MEMORY, SHARES, SOCKETS, SWAP } from "./fields";
+import * as shared from "./fields";
 import { type Setting, SettingsTable, single } from "./SettingsTable";
 
 const CPU_LIMITS: Field[] = [
-  { name: "cpulimit", label: "CPU limit", type: "number", placeholder: "Unlimited", advanced: true },
-  { name: "cpuunits", label: "CPU weight", type: "number", placeholder: "100", advanced: true },
+  {
+    name: "cpulimit",
+    label: "CPU limit",
+    type: "number",
+    decimal: true,
+    min: 0,
+    placeholder: "Unlimited",
+    advanced: true,
+  },
+  { name: "cpuunits", label: "CPU weight", type: "number", min: 0, placeholder: "100", advanced: true },
 ];
 
-const mebibytes = (value: unknown) => bytes(Number(parseProperties(value, "current").current) * 2 ** 20);
-const joined = (...parts: unknown[]) => parts.filter(Boolean).join(", ");
-
-function memoryText({ memory = 512, balloon, swap }: Config): string {
-  return joined(
-    mebibytes(memory),
-    Number(balloon) && `at least ${mebibytes(balloon)}`,
-    Number(swap) && `${mebibytes(swap)} swap`,
-  );
-}
-
-function cpuText({ cores, sockets, cpu, cpulimit, cpuunits, vcpus }: Config): string {
-  return joined(
-    sockets && plural(Number(sockets), "socket"),
-    cores && plural(Number(cores), "core"),
-    cpu,
-    vcpus && `${vcpus} active`,
-    cpulimit && `limit ${cpulimit}`,
-    cpuunits && `weight ${cpuunits}`,
-  );
+/** List the chipsets, and then their versions in the node's QEMU. */
+async function machineOptions(node: string): Promise<Option[]> {
+  const versions = await get<{ id: string }[]>(url`/nodes/${node}/capabilities/qemu/machines`).catch(() => []);
+  const ids = versions.map(({ id }) => id).sort((a, b) => compareText(b, a));
+  return [...Object.keys(shared.CHIPSETS), ...ids].map((id) => ({ value: id, label: machineText(id) }));
 }
 
 function fixedHardware(guest: Guest): Setting[] {
-  const memory = { label: "Memory", icon: MemoryStick, privilege: "VM.Config.Memory", text: memoryText };
-  const processors = { label: "Processors", icon: Cpu, privilege: "VM.Config.CPU", text: cpuText };
+  const { MEMORY, CORES } = shared;
+  const memory = { label: "Memory", icon: MemoryStick, privilege: "VM.Config.Memory", describe: describeMemory };
+  const processors = {
+    label: "Processors",
+    icon: Cpu,
+    privilege: "VM.Config.CPU",
+    describe: (config: Config) => describeCpu(config, guest.type),
+  };
   if (guest.type === "lxc")
     return [
-      { ...memory, fields: [MEMORY, SWAP] },
+      { ...memory, fields: [MEMORY, shared.SWAP] },
       { ...processors, fields: [{ ...CORES, placeholder: "All cores" }, ...CPU_LIMITS] },
     ];
+  const machine: Field = {
+    ...shared.MACHINE,
+    type: "text",
+    options: () => machineOptions(guest.node),
+    hint: "A version, such as pc-q35-7.2, keeps the virtual hardware the same after an upgrade.",
+  };
   return [
-    { ...memory, fields: [MEMORY, BALLOON, SHARES] },
+    { ...memory, fields: [{ ...MEMORY, name: "memory.current", placeholder: "512" }, shared.BALLOON, shared.SHARES] },
     {
       ...processors,
       fields: [
-        { ...CORES, placeholder: "1 core" },
-        SOCKETS,
-        CPU_TYPE,
-        { name: "vcpus", label: "Active vCPUs", type: "number", placeholder: "All", advanced: true },
+        { ...CORES, placeholder: "1" },
+        shared.SOCKETS,
+        shared.CPU_TYPE,
+        { name: "vcpus", label: "Active vCPUs", type: "number", min: 1, placeholder: "All", advanced: true },
         ...CPU_LIMITS,
-        { name: "cpu.flags", label: "CPU flags", hint: "For example +aes;-pcid", advanced: true },
+        {
+          name: "cpu.flags",
+          label: "CPU flags",
+          type: "chips",
+          separator: ";",
+          hint: "Such as +aes or -pcid",
+          advanced: true,
+        },
+        shared.NUMA,
       ],
     },
-    single(FIRMWARE, "VM.Config.Options", Microchip),
-    single(MACHINE, "VM.Config.HWType", CircuitBoard),
-    single(DISPLAY, "VM.Config.HWType", Monitor),
-    single(
-      {
-        name: "scsihw",
-        label: "SCSI controller",
-        placeholder: "Default",
-        options: ["virtio-scsi-single", "virtio-scsi-pci", "lsi", "megasas", "pvscsi"],
-      },
-      "VM.Config.HWType",
-      Database,
-    ),
+    single(shared.FIRMWARE, "VM.Config.Options", Microchip),
+    single(machine, "VM.Config.HWType", CircuitBoard),
+    {
+      ...single(shared.DISPLAY, "VM.Config.HWType", Monitor),
+      fields: [
+        shared.DISPLAY,
+        { name: "vga.memory", label: "Video memory (MiB)", type: "number", placeholder: "Default" },
+      ],
+    },
+    single(shared.SCSI_CONTROLLER, "VM.Config.HWType", Database),
   ];
 }
 
 function deviceSetting(guest: Guest, config: Config, key: string, device: Device): Setting {
-  const remove = () =>
+  const remove = (config: Config) =>
     confirmAction(
-      `Remove ${key}`,
-      `This removes the device and its settings (${config[key]}).`,
+      `Remove ${key}: ${guestLabel(guest)}`,
+      `The guest loses this device and its settings. ${device.label}: ${asSentence(describeOption(key, config[key]))}`,
       put(configPath(guest), { delete: key, digest: config.digest }),
     );
   return {
@@ -88,8 +108,8 @@ function deviceSetting(guest: Guest, config: Config, key: string, device: Device
     edit:
       device === DEVICES.unused ? { label: "Attach", run: () => attachDisk(guest, String(config[key])) } : undefined,
     actions: isDisk(key, config[key])
-      ? diskActions(guest, key, config)
-      : [{ label: "Remove", danger: true, run: remove }],
+      ? diskActions(guest, key, config[key])
+      : [{ label: "Remove", danger: true, run: () => withDevice(guest, key, remove) }],
   };
 }
 
@@ -103,10 +123,12 @@ export function hardwareSettings(guest: Guest, config: Config): Setting[] {
 
 async function addDevice(guest: Guest, device: Device, prefix: string) {
   const config = await loadConfig(guest);
-  const key = freeKey(config, prefix);
+  const key = prefix === "watchdog" ? prefix : freeKey(config, prefix);
   return openForm({
     title: `${device.label} (${key}): ${guestLabel(guest)}`,
     submitLabel: "Add",
+    done: `${device.label} (${key}) was added to ${guestLabel(guest)}.`,
+    initial: Object.fromEntries(Object.entries(device.initial ?? {}).map(([name, value]) => [`${key}.${name}`, value])),
     fields: withErrorKeys(device.fields(key, guest)),
     request: (values) => put(configPath(guest), { ...collapse(values, { [key]: device.base }), digest: config.digest }),
   });
@@ -134,6 +156,7 @@ function addActions(guest: Guest, config: Config): Action[] {
     plain("serial"),
     !config.rng0 && plain("rng"),
     !config.audio0 && plain("audio"),
+    !config.watchdog && plain("watchdog"),
   ].filter((entry) => entry !== false);
 }
 

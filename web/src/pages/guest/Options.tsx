@@ -1,25 +1,18 @@
-import { type Guest, put, type Row, useApi } from "@/api";
+import { type Guest, put, useApi } from "@/api";
+import { compareText } from "@/lib/format";
 import { guestLabel, needs } from "@/state";
-import { Button, type Field, Notice, openForm } from "@/ui";
-import { blocked, type Config, configPath, DRIVE_KEY, loadConfig, stem } from "./config";
+import { Button, type Field, Notice, openForm, optionField } from "@/ui";
+import { blocked, bootOrder, type Config, configPath, DRIVE_KEY, loadConfig } from "./config";
+import { describeOption, optionLabel } from "./describe";
 import { AGENT, DNS, ON_BOOT, OS_TYPE, propertiesOf, TAGS } from "./fields";
 import { hardwareSettings } from "./Hardware";
+import { type Definition, definitionsPath, findDefinition } from "./rules";
 import { keysOf, type Setting, SettingsTable, single } from "./SettingsTable";
-
-type Definition = Row<"/cluster/guest-options/{type}"> & { privilege?: string; restricted?: boolean; count?: number };
 
 const OPTIONS = "VM.Config.Options";
 /** Options that other pages show, or that Kvorum maintains. */
 const NOT_LISTED =
   /^(digest|description|lock|parent|meta|template|ci\w+|sshkeys|ipconfig\d+|nameserver|searchdomain|lxc.*)$/;
-
-const LABELS: Record<string, string> = {
-  arch: "Architecture",
-  ostype: "Operating system",
-  smbios1: "SMBIOS",
-  unprivileged: "Unprivileged",
-  vmgenid: "Generation ID",
-};
 
 const toggle = (name: string, label: string, byDefault = 0): Field => ({
   name,
@@ -35,29 +28,34 @@ const COMMON: Setting[] = [
     label: "Start order",
     privilege: OPTIONS,
     fields: propertiesOf("startup", [
-      { name: "order", label: "Order", type: "number" },
-      { name: "up", label: "Delay after start (s)", type: "number" },
-      { name: "down", label: "Shutdown timeout (s)", type: "number" },
+      { name: "order", label: "Order", type: "number", min: 0 },
+      { name: "up", label: "Delay after start (s)", type: "number", min: 0 },
+      { name: "down", label: "Shutdown timeout (s)", type: "number", min: 0 },
     ]),
   },
   single({ ...toggle("protection", "Protection"), hint: "Prevents deleting the guest and its disks." }, OPTIONS),
 ];
 
+/** "0" disables hotplug and excludes the device classes. The choice that was ticked last wins. */
+const exclusiveHotplug = (list: string) => (/(^|,)0$|^$/.test(list) ? "0" : list.replace(/^[01],/, ""));
+
 function vmSettings(config: Config): Setting[] {
   const bootable = Object.keys(config).filter((key) => DRIVE_KEY.test(key) || /^(net|hostpci|usb)\d/.test(key));
+  const boot: Field = {
+    name: "boot.order",
+    label: "Boot order",
+    type: "order",
+    separator: ";",
+    hint: "The VM tries the ticked devices from the top. With none ticked, it tries the first disk and then the CD drives.",
+    options: bootable
+      .sort(compareText)
+      .map((key) => ({ value: key, label: key, detail: describeOption(key, config[key]).text })),
+  };
   return [
     single({ name: "name", label: "Name" }, OPTIONS),
     ...COMMON,
     single(OS_TYPE, OPTIONS),
-    single(
-      {
-        name: "boot.order",
-        label: "Boot order",
-        placeholder: "Default",
-        hint: `Separate devices with semicolons. Available: ${bootable.join(", ")}.`,
-      },
-      "VM.Config.Disk",
-    ),
+    { ...single(boot, "VM.Config.Disk"), describe: (values) => ({ text: bootOrder(values).join(", then ") }) },
     single(AGENT, OPTIONS),
     single(
       {
@@ -66,12 +64,14 @@ function vmSettings(config: Config): Setting[] {
         placeholder: "Default (network, disk, usb)",
         type: "multiselect",
         default: "network,disk,usb",
-        options: ["network", "disk", "usb", "cpu", "memory", { value: "0", label: "Disabled" }],
+        options: ["network", "disk", "usb", "cpu", "memory", "cloudinit", { value: "0", label: "Disabled" }],
+        onChange: ({ hotplug }) => ({ hotplug: exclusiveHotplug(String(hotplug)) }),
       },
       "VM.Config.HWType",
     ),
     single(toggle("tablet", "Tablet pointer", 1), "VM.Config.HWType"),
     single(toggle("kvm", "Hardware virtualization", 1), "VM.Config.HWType"),
+    single(toggle("acpi", "ACPI", 1), "VM.Config.HWType"),
   ];
 }
 
@@ -83,17 +83,20 @@ const CONTAINER: Setting[] = [
   {
     label: "Features",
     privilege: "VM.Allocate",
-    fields: propertiesOf("features", [
-      toggle("nesting", "Nesting"),
-      toggle("keyctl", "keyctl"),
-      toggle("fuse", "FUSE"),
-    ]),
+    fields: propertiesOf("features", [toggle("nesting", "Nesting"), toggle("fuse", "FUSE")]),
   },
 ];
 
 export default function Options({ guest }: { guest: Guest }) {
-  const definitions = useApi<Definition[]>(`/cluster/guest-options/${guest.type}`, {}, { live: false }).data ?? [];
-  const definitionOf = (key: string) => definitions.find(({ name, count }) => name === (count ? stem(key) : key));
+  const definitions = useApi<Definition[]>(definitionsPath(guest.type), {}, { live: false }).data ?? [];
+  const definitionOf = (key: string) => findDefinition(definitions, key);
+
+  /** Derive the control of an option that has no setting of its own from its declaration. */
+  function otherSetting(key: string): Setting {
+    const definition = definitionOf(key);
+    const field = { ...(definition && optionField(definition)), name: key, label: optionLabel(key), advanced: false };
+    return single(field, definition?.privilege ?? "");
+  }
 
   function restriction(key: string): string | undefined {
     if (key === "unprivileged") return "To change this, back the container up and restore it";
@@ -104,15 +107,10 @@ export default function Options({ guest }: { guest: Guest }) {
     const listed = guest.type === "qemu" ? vmSettings(config) : CONTAINER;
     const covered = [...listed, ...hardwareSettings(guest, config)].flatMap(keysOf);
     const others = Object.keys(config).filter((key) => !covered.includes(key) && !NOT_LISTED.test(key));
-    return [
-      ...listed,
-      ...others.map((key) =>
-        single(
-          { name: key, label: LABELS[key] ?? key, hint: definitionOf(key)?.description },
-          definitionOf(key)?.privilege ?? "",
-        ),
-      ),
-    ].map((setting) => ({ ...setting, disabled: restriction(keysOf(setting)[0]) }));
+    return [...listed, ...others.map(otherSetting)].map((setting) => ({
+      ...setting,
+      disabled: restriction(keysOf(setting)[0]),
+    }));
   }
 
   const setOther = () =>

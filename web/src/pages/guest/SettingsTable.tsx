@@ -1,10 +1,11 @@
 import type { LucideIcon } from "lucide-preact";
 import type { ComponentChildren } from "preact";
 import { type Guest, put, useApi } from "@/api";
-import { yesNo } from "@/lib/format";
 import { guestPath } from "@/state";
 import { type Action, Badge, type Field, Notice, runRequest, Table } from "@/ui";
 import { blocked, type Config, configPath, editConfig, optionOf } from "./config";
+import { Described, RawToggle, showsRaw } from "./Described";
+import { asSentence, type Description, describeFields } from "./describe";
 
 /** A table row that shows and edits one or more config options. */
 export interface Setting {
@@ -14,8 +15,8 @@ export interface Setting {
   /** A further reason why the user cannot change the setting. */
   disabled?: string;
   fields: Field[];
-  /** Format the value. The default shows the options as they are stored. */
-  text?: (config: Config) => string;
+  /** Put the value in words. The default describes each of its options. */
+  describe?: (config: Config) => Description;
   /** Replace the default edit dialog. */
   edit?: Action;
   actions?: Action[];
@@ -38,17 +39,13 @@ export const single = (field: Field, privilege: string, icon?: LucideIcon): Sett
   fields: [field],
 });
 
-function describe(setting: Setting, config: Config): string {
-  if (setting.text) return setting.text(config);
-  const [field] = setting.fields;
-  const text = keysOf(setting)
-    .flatMap((key) => config[key] ?? [])
-    .join(", ");
-  if (field.type === "checkbox" && setting.fields.length === 1 && text.length < 2) return yesNo(text || field.default);
-  const choice =
-    Array.isArray(field.options) && field.options.find((option) => typeof option !== "string" && option.value === text);
-  return typeof choice === "object" ? choice.label : text;
+function describe(setting: Setting, config: Config): Description {
+  if (showsRaw.value === "no") return setting.describe?.(config) ?? describeFields(setting.fields, config);
+  const lines = keysOf(setting).flatMap((key) => (config[key] === undefined ? [] : `${key}: ${config[key]}`));
+  return { text: lines.join("\n"), isRaw: true };
 }
+
+const emptyText = ({ fields: [field] }: Setting) => (field.name !== "tags" && field.placeholder) || "Not set";
 
 interface Props {
   guest: Guest;
@@ -72,10 +69,10 @@ export function SettingsTable({ guest, title, settings, toolbar, empty }: Props)
   function renderValue(setting: Setting) {
     return (
       <>
-        {describe(setting, current) || <span class="muted">{setting.fields[0].placeholder ?? "Not set"}</span>}
+        <Described {...describe(setting, current)} empty={emptyText(setting)} />
         {pendingKeys(setting).length > 0 && (
           <div class="pending warning">
-            <Badge tone="warning">Pending</Badge> {describe(setting, next) || "Removed"}
+            <Badge tone="warning">Pending</Badge> <Described {...describe(setting, next)} empty="Removed" />
           </div>
         )}
       </>
@@ -111,7 +108,14 @@ export function SettingsTable({ guest, title, settings, toolbar, empty }: Props)
         query={{ data: rows, error }}
         rowKey={(setting) => setting.label}
         actions={actions}
-        toolbar={data && toolbar?.(merged)}
+        toolbar={
+          data && (
+            <>
+              <RawToggle />
+              {toolbar?.(merged)}
+            </>
+          )
+        }
         empty={empty}
         columns={[
           {
@@ -125,7 +129,12 @@ export function SettingsTable({ guest, title, settings, toolbar, empty }: Props)
               </span>
             ),
           },
-          { title: "Value", value: (setting) => describe(setting, current), wrap: true, render: renderValue },
+          {
+            title: "Value",
+            value: (setting) => asSentence(describe(setting, current)),
+            wrap: true,
+            render: renderValue,
+          },
         ]}
       />
     </>

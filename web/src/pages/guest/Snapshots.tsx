@@ -2,9 +2,11 @@ import { Camera, CornerDownRight, MapPin } from "lucide-preact";
 import { del, type Guest, get, post, put, url, useApi } from "@/api";
 import { dateTime } from "@/lib/format";
 import { guestLabel, guestPath } from "@/state";
-import { type Action, Badge, Button, confirmAction, Facts, type Field, openForm, showDialog, Table } from "@/ui";
+import { type Action, Badge, Button, confirmAction, type Field, openForm, showDialog, Table } from "@/ui";
 import { blocked, type Config } from "./config";
+import { ConfigFacts } from "./Described";
 import { clone } from "./lifecycle";
+import { diskNames, Losses } from "./losses";
 
 interface Snapshot {
   name: string;
@@ -18,6 +20,9 @@ type TreeEntry = Snapshot & { depth: number };
 const CURRENT = "current";
 const DESCRIPTION: Field = { name: "description", label: "Description", type: "textarea" };
 
+const NAME_RULE = "Use 2 to 40 letters, digits, hyphens and underscores, starting with a letter.";
+const nameError = (name: unknown) => !/^[a-z][\w-]{1,39}$/i.test(String(name)) && NAME_RULE;
+
 /** Order snapshots depth-first, oldest first. */
 function asTree(snapshots: Snapshot[]): TreeEntry[] {
   const sorted = snapshots.toSorted((a, b) => (a.snaptime ?? Infinity) - (b.snaptime ?? Infinity));
@@ -29,12 +34,12 @@ function asTree(snapshots: Snapshot[]): TreeEntry[] {
   return sorted.filter(({ parent }) => !names.has(parent)).flatMap((root) => visit(root, 0));
 }
 
-function take(guest: Guest) {
+export function takeSnapshot(guest: Guest) {
   return openForm({
     title: `Snapshot ${guestLabel(guest)}`,
     submitLabel: "Take snapshot",
     fields: [
-      { name: "snapname", label: "Name", required: true, wide: true },
+      { name: "snapname", label: "Name", required: true, wide: true, hint: NAME_RULE, validate: nameError },
       DESCRIPTION,
       {
         name: "vmstate",
@@ -52,12 +57,19 @@ function actions(guest: Guest, { name, snaptime, vmstate, description }: Snapsho
   if (name === CURRENT) return [];
   const path = guestPath(guest) + url`/snapshot/${name}`;
   const disabled = blocked(guest, "VM.Snapshot");
-  const rollBack = () =>
+  const rollBack = async () =>
     openForm({
-      title: `Roll back to ${name}`,
+      title: `Roll back ${guestLabel(guest)} to ${name}`,
       submitLabel: "Roll back",
       danger: true,
-      intro: `${guestLabel(guest)} returns to its state of ${dateTime(snaptime)}. Later changes to its disks and configuration are lost, unless another snapshot contains them.`,
+      intro: (
+        <Losses
+          items={["The configuration", ...diskNames(await get<Config>(`${path}/config`), { attachedOnly: true })]}
+        >
+          {guest.status === "running" && "The guest is stopped without a shutdown. "}
+          These return to their state of {dateTime(snaptime)}. Later changes are lost, unless another snapshot has them:
+        </Losses>
+      ),
       fields:
         vmstate || blocked(guest, "VM.PowerMgmt")
           ? []
@@ -75,7 +87,7 @@ function actions(guest: Guest, { name, snaptime, vmstate, description }: Snapsho
     { label: "Roll back", disabled: disabled && blocked(guest, "VM.Snapshot.Rollback"), run: rollBack },
     {
       label: "Show configuration",
-      run: async () => showDialog(`Snapshot ${name}`, <Facts items={await get<Config>(`${path}/config`)} />),
+      run: async () => showDialog(`Snapshot ${name}`, <ConfigFacts config={await get<Config>(`${path}/config`)} />),
     },
     {
       label: "Edit description",
@@ -95,7 +107,7 @@ function actions(guest: Guest, { name, snaptime, vmstate, description }: Snapsho
       danger: true,
       run: () =>
         confirmAction(
-          `Delete snapshot ${name}`,
+          `Delete snapshot ${name} of ${guestLabel(guest)}`,
           `You can no longer return to the state of ${dateTime(snaptime)}. The current state is not affected.`,
           del(path),
           "Delete",
@@ -139,7 +151,7 @@ export default function Snapshots({ guest }: { guest: Guest }) {
           icon={Camera}
           primary
           disabled={blocked(guest, "VM.Snapshot")}
-          run={() => take(guest)}
+          run={() => takeSnapshot(guest)}
         />
       }
       columns={[

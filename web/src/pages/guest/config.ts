@@ -1,7 +1,8 @@
 /** Reading and editing a guest's config. A field named `net0.bridge` edits one property of the option `net0`. */
 import { type Guest, get, put } from "@/api";
+import { splitList } from "@/lib/format";
 import { formatProperties, parseProperties } from "@/lib/properties";
-import { guestLabel, guestPath, needs } from "@/state";
+import { guestLabel, guestPath, needs, onlineNodes } from "@/state";
 import { changedValues, type Field, openForm, updateParams, type Values } from "@/ui";
 
 export type Config = Record<string, string | number | undefined>;
@@ -9,7 +10,14 @@ export type Config = Record<string, string | number | undefined>;
 const DRIVE_BUSES = "scsi|virtio|sata|ide";
 export const DRIVE_KEY = new RegExp(`^(${DRIVE_BUSES})\\d+$`);
 export const VOLUME_KEY = new RegExp(`^((${DRIVE_BUSES}|efidisk|tpmstate|mp|unused)\\d+|rootfs)$`);
-export const NIC_MODELS = ["virtio", "e1000", "e1000e", "rtl8139", "vmxnet3"];
+export const NIC_MODELS: Record<string, string> = {
+  virtio: "VirtIO",
+  e1000: "Intel E1000",
+  e1000e: "Intel E1000E",
+  rtl8139: "Realtek RTL8139",
+  vmxnet3: "VMware vmxnet3",
+};
+const MAC_ADDRESS = /^\w\w(:\w\w){5}$/;
 /** The property that is written without its name, by option. */
 const DEFAULT_KEYS: Record<string, string> = {
   cpu: "cputype",
@@ -20,6 +28,10 @@ const DEFAULT_KEYS: Record<string, string> = {
   rng: "source",
   dev: "path",
   watchdog: "model",
+  memory: "current",
+  startup: "order",
+  boot: "legacy",
+  net: "model",
 };
 
 export const stem = (key: string) => key.replace(/\d+$/, "");
@@ -32,7 +44,15 @@ export const isDisk = (key: string, value: unknown) =>
 /** Return the reason why the guest cannot be changed with this privilege. "" stands for host-level options. */
 export function blocked(guest: Guest, privilege: string): string | undefined {
   const denied = privilege ? needs(`/vms/${guest.vmid}`, privilege) : needs("/", "Sys.Modify");
+  if (!denied && !onlineNodes.value.includes(guest.node)) return `Node ${guest.node} is offline`;
   return denied ?? (guest.lock && `The guest is locked (${guest.lock})`);
+}
+
+/** Open a dialog for a device with the latest config, so that it names what the request will act on. */
+export async function withDevice(guest: Guest, key: string, open: (config: Config) => unknown) {
+  const config = await loadConfig(guest);
+  if (!(key in config)) throw new Error(`${key} has been removed, or its removal is pending`);
+  return open(config);
 }
 
 export function freeKey(config: Values, prefix: unknown): string {
@@ -41,11 +61,13 @@ export function freeKey(config: Values, prefix: unknown): string {
   return `${prefix}${index}`;
 }
 
-function parseOption(key: string, text: unknown): Values {
-  const properties = parseProperties(text, DEFAULT_KEYS[stem(key)] ?? "file");
+export function parseOption(key: string, text: unknown): Record<string, string> {
+  // A container's volume may be written as volume=VOLUME.
+  const { volume, ...properties } = parseProperties(text, DEFAULT_KEYS[stem(key)] ?? "file");
+  if (volume) return { file: volume, ...properties };
   // A VM's network device is written as MODEL=MAC.
-  const model = stem(key) === "net" && NIC_MODELS.find((name) => name in properties);
-  if (!model) return properties;
+  const model = Object.keys(properties).find((name) => !name.endsWith("addr") && MAC_ADDRESS.test(properties[name]));
+  if (stem(key) !== "net" || !model) return properties;
   const { [model]: macaddr, ...others } = properties;
   return { model, macaddr, ...others };
 }
@@ -53,14 +75,31 @@ function parseOption(key: string, text: unknown): Values {
 function formatOption(key: string, properties: Values): string {
   const { model, macaddr, ...others } = properties;
   if (stem(key) === "net" && model) return formatProperties({ "": macaddr ? `${model}=${macaddr}` : model, ...others });
-  return formatProperties(properties, DEFAULT_KEYS[stem(key)] ?? "file");
+  // An order replaces the letters of the old format. Other tools expect `startup` to name its order.
+  if (key === "boot") return formatProperties({ order: properties.order });
+  return formatProperties(properties, key === "startup" ? "" : (DEFAULT_KEYS[stem(key)] ?? "file"));
+}
+
+/** Return the devices that a VM tries to boot from, also for the old format with letters, such as `cdn`. */
+export function bootOrder(config: Config): string[] {
+  const { order, legacy = "cd" } = parseOption("boot", config.boot);
+  if (order !== undefined) return splitList(order);
+  const keys = Object.keys(config).filter((key) => config[key] !== undefined);
+  const drives = keys.filter((key) => DRIVE_KEY.test(key));
+  const cdroms = drives.filter((key) => String(config[key]).includes("media=cdrom"));
+  const byLetter: Record<string, string[]> = {
+    c: config.bootdisk ? [String(config.bootdisk)] : drives.filter((key) => !cdroms.includes(key)).slice(0, 1),
+    d: cdroms,
+    n: keys.filter((key) => stem(key) === "net"),
+  };
+  return [...legacy].flatMap((letter) => byLetter[letter] ?? []);
 }
 
 function expand(config: Config, fields: Field[]): Values {
   const values: Values = { ...config };
   for (const { name } of fields) {
     const [key, property] = name.split(".");
-    if (property) values[name] = parseOption(key, config[key])[property];
+    if (property) values[name] = key === "boot" ? bootOrder(config).join(";") : parseOption(key, config[key])[property];
   }
   return values;
 }

@@ -5,6 +5,7 @@ import {
   Cloud,
   Dices,
   Disc,
+  Dog,
   HardDrive,
   type LucideIcon,
   Network,
@@ -13,9 +14,11 @@ import {
   Volume2,
 } from "lucide-preact";
 import type { Guest } from "@/api";
-import { type Field, listOptions, volumeOptions } from "@/ui";
+import { type Field, labelled, volumeOptions } from "@/ui";
 import { DRIVE_KEY, stem } from "./config";
+import { CACHE, IO_THREAD, SSD } from "./diskFields";
 import { nicFields, propertiesOf } from "./fields";
+import { hostDeviceFields } from "./hostDevices";
 
 export interface Device {
   label: string;
@@ -24,6 +27,8 @@ export interface Device {
   fields: (key: string, guest: Guest) => Field[];
   /** Properties of a new device that have no field. */
   base?: string;
+  /** Properties that the form for a new device starts with. */
+  initial?: Record<string, unknown>;
 }
 
 const properties =
@@ -40,50 +45,61 @@ const limit = (name: string, label: string): Field => ({
   name,
   label,
   type: "number",
+  decimal: name.startsWith("mbps"),
+  min: 0,
   placeholder: "Unlimited",
   advanced: true,
 });
-const mapping = (kind: string): Field => ({
-  name: "mapping",
-  label: "Mapped device",
-  placeholder: "None",
-  options: listOptions(`/cluster/mapping/${kind}`, "id"),
-});
+
+const VOLUME: Field = { name: "file", label: "Volume", readOnly: true, wide: true };
+const REPLICATE = checkbox("replicate", "Include in replication", { default: 1, advanced: true });
+const MOUNT_OPTIONS: Field = {
+  name: "mountoptions",
+  label: "Mount options",
+  type: "multiselect",
+  separator: ";",
+  options: ["discard", "lazytime", "noatime", "nodev", "noexec", "nosuid"],
+};
+
+const diskSettings = (bus: string): Field[] => [
+  VOLUME,
+  CACHE,
+  {
+    name: "discard",
+    label: "Discard",
+    options: labelled({ on: "Return freed blocks", ignore: "Off" }),
+    placeholder: "Default (off)",
+  },
+  checkbox("backup", "Include in backups", { default: 1 }),
+  ...[IO_THREAD, SSD].filter((field) => field.when?.({ bus })).map(({ when: _when, ...field }) => field),
+  REPLICATE,
+  checkbox("ro", "Read-only", { advanced: true, when: () => bus === "scsi" || bus === "virtio" }),
+  limit("mbps_rd", "Read limit (MB/s)"),
+  limit("mbps_wr", "Write limit (MB/s)"),
+  limit("iops_rd", "Read limit (IOPS)"),
+  limit("iops_wr", "Write limit (IOPS)"),
+];
 
 function volume(label: string, icon: LucideIcon, ...fields: Field[]): Device {
   return {
     label,
     icon,
     privilege: "VM.Config.Disk",
-    fields: properties({ name: "file", label: "Volume", readOnly: true, wide: true }, ...fields),
+    fields: properties(VOLUME, ...fields),
   };
 }
 
 export const DEVICES: Record<string, Device> = {
-  disk: volume(
-    "Disk",
-    HardDrive,
-    { name: "cache", label: "Cache", options: ["none", "writeback", "writethrough", "directsync", "unsafe"] },
-    { name: "discard", label: "Discard", options: ["on", "ignore"] },
-    checkbox("backup", "Include in backups", { default: 1 }),
-    checkbox("iothread", "I/O thread"),
-    checkbox("ssd", "SSD emulation"),
-    limit("mbps_rd", "Read limit (MB/s)"),
-    limit("mbps_wr", "Write limit (MB/s)"),
-    limit("iops_rd", "Read limit (IOPS)"),
-    limit("iops_wr", "Write limit (IOPS)"),
-  ),
-  rootfs: volume("Root disk", HardDrive, {
-    name: "mountoptions",
-    label: "Mount options",
-    hint: "For example noatime;nodev",
-  }),
+  disk: { ...volume("Disk", HardDrive), fields: (key) => propertiesOf(key, diskSettings(stem(key))) },
+  rootfs: volume("Root disk", HardDrive, MOUNT_OPTIONS, REPLICATE),
   mp: volume(
     "Mount point",
     HardDrive,
     { name: "mp", label: "Path in the container", required: true },
     checkbox("backup", "Include in backups"),
     checkbox("ro", "Read-only"),
+    MOUNT_OPTIONS,
+    REPLICATE,
   ),
   efidisk: volume("EFI disk", HardDrive),
   tpmstate: volume("TPM", ShieldCheck),
@@ -106,24 +122,24 @@ export const DEVICES: Record<string, Device> = {
     label: "Network device",
     icon: Network,
     privilege: "VM.Config.Network",
+    initial: { firewall: 1 },
     fields: (key, guest) => nicFields(guest.type, key, guest.node),
   },
   usb: {
     label: "USB device",
     icon: Usb,
     privilege: "VM.Config.HWType",
-    fields: properties(mapping("usb"), { name: "host", label: "Or a host device", hint: "VENDOR:PRODUCT or BUS-PORT" }),
+    fields: (key, guest) => hostDeviceFields("usb", key, guest.node),
   },
   hostpci: {
     label: "PCI device",
     icon: CircuitBoard,
     privilege: "VM.Config.HWType",
-    fields: properties(
-      mapping("pci"),
-      { name: "host", label: "Or a host device", hint: "For example 0000:01:00.0" },
-      checkbox("pcie", "PCI Express (Q35 only)"),
-      checkbox("x-vga", "Primary GPU"),
-    ),
+    fields: (key, guest) => [
+      ...hostDeviceFields("pci", key, guest.node),
+      checkbox(`${key}.pcie`, "PCI Express (Q35 only)"),
+      checkbox(`${key}.rombar`, "Expose the device's ROM", { implied: 1, advanced: true }),
+    ],
   },
   serial: {
     label: "Serial port",
@@ -151,6 +167,20 @@ export const DEVICES: Record<string, Device> = {
       { name: "driver", label: "Back end", required: true, options: ["none", "spice"] },
     ),
   },
+  watchdog: {
+    label: "Watchdog",
+    icon: Dog,
+    privilege: "VM.Config.HWType",
+    fields: properties(
+      { name: "model", label: "Model", required: true, options: ["i6300esb", "ib700"] },
+      {
+        name: "action",
+        label: "Action on expiry",
+        placeholder: "Default (reset)",
+        options: ["reset", "shutdown", "poweroff", "pause", "none"],
+      },
+    ),
+  },
   dev: {
     label: "Host device",
     icon: Cable,
@@ -166,7 +196,7 @@ export const DEVICES: Record<string, Device> = {
 };
 
 export function deviceOf(key: string, value: unknown): Device | undefined {
-  if (!DRIVE_KEY.test(key)) return /\d$|^rootfs$/.test(key) ? DEVICES[stem(key)] : undefined;
+  if (!DRIVE_KEY.test(key)) return /\d$|^(rootfs|watchdog)$/.test(key) ? DEVICES[stem(key)] : undefined;
   if (/(:|vm-\d+-)cloudinit/.test(String(value))) return DEVICES.cloudinit;
   return String(value).includes("media=cdrom") ? DEVICES.cdrom : DEVICES.disk;
 }

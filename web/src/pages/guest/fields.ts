@@ -1,15 +1,25 @@
 /** Fields that the creation wizards and the edit dialogs share. Without `node`, they use the form's node field. */
-import { can, canAnywhere, permissions } from "@/state";
+import { splitList } from "@/lib/format";
+import { can, canAnywhere, guestLabel, guests, permissions } from "@/state";
 import { bridgeOptions, type Field, labelled, listOptions, storageOptions } from "@/ui";
 import presets from "../../../../kvorum/config/os_presets.json";
 import { NIC_MODELS } from "./config";
+import { addressError, tagError, vlanRangeError } from "./rules";
 
 /** The hardware that suits each operating system. `kvorum vm create --os` reads the same table. */
 const OS_PRESETS = presets.systems.map((system) => ({ ...presets.common, ...system }));
 export const osPreset = (ostype: unknown) => OS_PRESETS.find((preset) => preset.ostype === ostype) ?? presets.common;
 export const OS_TYPES = Object.fromEntries(OS_PRESETS.map(({ ostype, label }) => [ostype, label]));
 
-export const VMID: Field = { name: "vmid", label: "ID", type: "number", min: 100, required: true };
+export const guestById = (vmid: unknown) => guests.value.find((guest) => guest.vmid === Number(vmid));
+export const VMID: Field = { name: "vmid", label: "ID", type: "number", min: 100, max: 999_999_999, required: true };
+export const NEW_VMID: Field = {
+  ...VMID,
+  validate: (vmid) => {
+    const owner = guestById(vmid);
+    return owner && `${guestLabel(owner)} already has this ID.`;
+  },
+};
 
 /** The pools in which the user may create guests. Listing pools would need Pool.Audit, which a team often lacks. */
 const ownPools = () =>
@@ -30,7 +40,15 @@ export const POOL: Field = {
   options: async () => [...new Set([...(await listOptions("/pools", "poolid")()), ...ownPools()])].sort(),
   when: () => canAnywhere("Pool.Audit") || ownPools().length,
 };
-export const TAGS: Field = { name: "tags", label: "Tags", hint: "Separate tags with semicolons." };
+export const TAGS: Field = {
+  name: "tags",
+  label: "Tags",
+  type: "chips",
+  separator: ";",
+  placeholder: "Type a tag and press Enter",
+  options: () => [...new Set(guests.value.flatMap(({ tags }) => splitList(tags)))].sort(),
+  validate: tagError,
+};
 export const ON_BOOT: Field = { name: "onboot", label: "Start at boot", type: "checkbox" };
 export const OS_TYPE: Field = { name: "ostype", label: "Operating system", options: labelled(OS_TYPES) };
 export const MEMORY: Field = { name: "memory", label: "Memory (MiB)", type: "number", min: 16 };
@@ -41,6 +59,8 @@ export const BALLOON: Field = {
   type: "number",
   min: 0,
   hint: "The VM shrinks to this size when the node is short of memory. 0 disables ballooning.",
+  validate: (value, values) =>
+    Number(value) > Number(values["memory.current"] || values.memory) && "This is more than the VM's memory.",
 };
 export const SHARES: Field = {
   name: "shares",
@@ -52,6 +72,7 @@ export const SHARES: Field = {
 };
 export const CORES: Field = { name: "cores", label: "Cores", type: "number", min: 1 };
 export const SOCKETS: Field = { name: "sockets", label: "Sockets", type: "number", min: 1, placeholder: "1" };
+export const NUMA: Field = { name: "numa", label: "Give each socket a NUMA node", type: "checkbox", advanced: true };
 export const CPU_TYPE: Field = {
   name: "cpu.cputype",
   label: "CPU type",
@@ -65,11 +86,12 @@ export const FIRMWARE: Field = {
   placeholder: "Default (SeaBIOS)",
   options: labelled({ seabios: "BIOS (SeaBIOS)", ovmf: "UEFI (OVMF)" }),
 };
+export const CHIPSETS: Record<string, string> = { pc: "i440FX", q35: "Q35" };
 export const MACHINE: Field = {
   name: "machine.type",
   label: "Machine",
   placeholder: "Default (i440FX)",
-  options: labelled({ pc: "i440FX", q35: "Q35" }),
+  options: labelled(CHIPSETS),
 };
 export const DISPLAY: Field = {
   name: "vga.type",
@@ -78,10 +100,23 @@ export const DISPLAY: Field = {
   options: labelled({
     std: "Standard VGA",
     virtio: "VirtIO GPU",
-    qxl: "QXL",
+    qxl: "QXL (SPICE)",
     vmware: "VMware compatible",
     serial0: "Serial terminal",
     none: "None",
+  }),
+};
+export const SCSI_CONTROLLER: Field = {
+  name: "scsihw",
+  label: "SCSI controller",
+  placeholder: "Default (LSI 53C895A)",
+  options: labelled({
+    "virtio-scsi-single": "VirtIO SCSI, one for each disk",
+    "virtio-scsi-pci": "VirtIO SCSI",
+    lsi: "LSI 53C895A",
+    lsi53c810: "LSI 53C810",
+    megasas: "MegaRAID SAS",
+    pvscsi: "VMware PVSCSI",
   }),
 };
 export const AGENT: Field = {
@@ -97,9 +132,28 @@ export const DISK_BUS: Field = {
   default: "scsi",
   options: labelled({ scsi: "SCSI", virtio: "VirtIO block", sata: "SATA", ide: "IDE" }),
 };
-export const DISK_SIZE: Field = { name: "size", label: "Size (GiB)", type: "number", required: true, min: 0 };
+export const DISK_SIZE: Field = {
+  name: "size",
+  label: "Size (GiB)",
+  type: "number",
+  decimal: true,
+  required: true,
+  min: 0,
+};
+export const BANDWIDTH: Field = {
+  name: "bwlimit",
+  label: "Bandwidth limit (MiB/s)",
+  type: "number",
+  decimal: true,
+  min: 0,
+  placeholder: "Default",
+  advanced: true,
+};
+/** The API takes a bandwidth limit in KiB/s. */
+export const toKib = (mebibytes: unknown) =>
+  mebibytes === undefined ? undefined : Math.ceil(Number(mebibytes) * 1024);
 export const DNS: Field[] = [
-  { name: "nameserver", label: "DNS servers", placeholder: "Same as the node" },
+  { name: "nameserver", label: "DNS servers", type: "chips", separator: " ", placeholder: "Same as the node" },
   { name: "searchdomain", label: "DNS domain", placeholder: "Same as the node" },
 ];
 
@@ -118,16 +172,40 @@ export const propertiesOf = (key: string, fields: Field[]): Field[] =>
   fields.map((field) => ({ ...field, name: `${key}.${field.name}` }));
 
 export const ADDRESSES: Field[] = [
-  { name: "ip", label: "IPv4 address", hint: "“dhcp”, or an address such as 192.0.2.10/24" },
-  { name: "gw", label: "IPv4 gateway" },
-  { name: "ip6", label: "IPv6 address", hint: "“auto”, “dhcp”, or an address with its prefix length" },
-  { name: "gw6", label: "IPv6 gateway" },
+  {
+    name: "ip",
+    label: "IPv4 address",
+    type: "text",
+    options: ["dhcp"],
+    hint: "“dhcp”, or an address such as 192.0.2.10/24",
+    validate: addressError(4, ["dhcp", "manual"]),
+  },
+  { name: "gw", label: "IPv4 gateway", validate: addressError(4) },
+  {
+    name: "ip6",
+    label: "IPv6 address",
+    type: "text",
+    options: ["auto", "dhcp"],
+    hint: "“auto”, “dhcp”, or an address with its prefix length",
+    validate: addressError(6, ["auto", "dhcp", "manual"]),
+  },
+  { name: "gw6", label: "IPv6 gateway", validate: addressError(6) },
 ];
+
+const MULTIQUEUE: Field = {
+  name: "queues",
+  label: "Multiqueue",
+  type: "number",
+  min: 0,
+  max: 64,
+  hint: "Packet queues of a VirtIO device, at most one for each vCPU.",
+  advanced: true,
+};
 
 export function nicFields(type: "qemu" | "lxc", key: string, node?: string): Field[] {
   const own: Field[] =
     type === "qemu"
-      ? [{ name: "model", label: "Model", required: true, default: "virtio", options: NIC_MODELS }]
+      ? [{ name: "model", label: "Model", required: true, default: "virtio", options: labelled(NIC_MODELS) }]
       : [
           ...ADDRESSES,
           { name: "name", label: "Interface name", required: true, default: key.replace("net", "eth"), advanced: true },
@@ -143,9 +221,32 @@ export function nicFields(type: "qemu" | "lxc", key: string, node?: string): Fie
     { name: "tag", label: "VLAN tag", type: "number", min: 1, max: 4094, placeholder: "None" },
     ...own,
     { name: type === "qemu" ? "macaddr" : "hwaddr", label: "MAC address", placeholder: "Automatic", advanced: true },
-    { name: "mtu", label: "MTU", type: "number", advanced: true },
-    { name: "rate", label: "Rate limit (MB/s)", type: "number", advanced: true },
-    { name: "firewall", label: "Firewall", type: "checkbox" },
+    {
+      name: "trunks",
+      label: "VLAN trunks",
+      type: "chips",
+      separator: ";",
+      hint: "IDs or ranges, such as 20-30, that reach the guest tagged.",
+      validate: vlanRangeError,
+      advanced: true,
+    },
+    { name: "mtu", label: "MTU", type: "number", min: 0, placeholder: "Same as the bridge", advanced: true },
+    {
+      name: "rate",
+      label: "Rate limit (MB/s)",
+      type: "number",
+      decimal: true,
+      min: 0,
+      placeholder: "Unlimited",
+      advanced: true,
+    },
+    ...(type === "qemu" ? [MULTIQUEUE] : []),
+    {
+      name: "firewall",
+      label: "Firewall",
+      type: "checkbox",
+      hint: "The guest's firewall rules apply only to devices that have this.",
+    },
     { name: "link_down", label: "Disconnected", type: "checkbox", advanced: true },
   ]);
 }

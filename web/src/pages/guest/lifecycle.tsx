@@ -1,14 +1,11 @@
 /** Dialogs that clone, convert and delete a guest. */
 import { del, type Guest, get, post } from "@/api";
-import { guestLabel, guestPath, haId, link, navigate, onlineNodes } from "@/state";
-import { confirmAction, labelled, listOptions, openForm } from "@/ui";
-import { isDisk, loadConfig } from "./config";
-import { defaultPool, POOL, storageField, VMID } from "./fields";
-
-async function snapshotNames(guest: Guest): Promise<string[]> {
-  const names = await listOptions(`${guestPath(guest)}/snapshot`, "name")();
-  return names.filter((name) => name !== "current");
-}
+import { guestLabel, guestPath, haId, link, navigate } from "@/state";
+import { confirmAction, labelled, openForm, placementOptions } from "@/ui";
+import { formatField } from "./diskFields";
+import { defaultPool, NEW_VMID, POOL, storageField } from "./fields";
+import { confirmId, diskNames, Losses, loadLosses, snapshotNames } from "./losses";
+import { withRules } from "./rules";
 
 export async function clone(guest: Guest, snapname?: string) {
   const isVm = guest.type === "qemu";
@@ -22,10 +19,10 @@ export async function clone(guest: Guest, snapname?: string) {
       full: guest.template ? "0" : "1",
       pool: defaultPool(guest.pool),
     },
-    fields: [
+    fields: await withRules(guest.type, [
       { name: isVm ? "name" : "hostname", label: "Name" },
-      { ...VMID, name: "newid" },
-      { name: "target", label: "Node", required: true, options: onlineNodes.value },
+      { ...NEW_VMID, name: "newid" },
+      { name: "target", label: "Node", required: true, options: placementOptions },
       {
         name: "full",
         label: "Mode",
@@ -46,8 +43,9 @@ export async function clone(guest: Guest, snapname?: string) {
         placeholder: "Same as the source",
         when: (values) => values.full === "1",
       },
+      ...(isVm ? [formatField((values) => values.full === "1" && values.storage)] : []),
       POOL,
-    ],
+    ]),
     request: (values) => post(`${guestPath(guest)}/clone`, values),
     onDone: (_upid, { newid }) => navigate(link("guest", newid)),
   });
@@ -73,34 +71,20 @@ export function enableHa(guest: Guest) {
 }
 
 export async function destroy(guest: Guest) {
-  const [config, snapshots] = await Promise.all([loadConfig(guest), snapshotNames(guest)]);
-  const volumes = Object.entries(config).filter(([key, value]) => isDisk(key, value) && !String(value).startsWith("/"));
-  const losses = [
-    "The configuration",
-    ...volumes.map(([, value]) => `Disk ${String(value).split(",")[0]}`),
-    ...snapshots.map((name) => `Snapshot ${name}`),
-  ];
+  const { config, snapshots } = await loadLosses(guest);
   return openForm({
     title: `Delete ${guestLabel(guest)}`,
     submitLabel: "Delete",
     danger: true,
     intro: (
-      <>
+      <Losses items={["The configuration", ...diskNames(config), ...snapshots]}>
         This deletes the following, permanently unless the storage has a trash:
-        <ul>
-          {losses.map((loss) => (
-            <li key={loss}>{loss}</li>
-          ))}
-        </ul>
-      </>
+      </Losses>
     ),
+    blocked: () =>
+      Boolean(Number(config.protection)) && "The guest is protected. Switch off Protection on its Options page first.",
     fields: [
-      {
-        name: "confirm",
-        label: `Enter ${guest.vmid} to confirm`,
-        required: true,
-        validate: (value) => value !== String(guest.vmid) && "This is not the guest's ID.",
-      },
+      confirmId(() => guest.vmid),
       { name: "purge", label: "Also remove it from HA and from jobs", type: "checkbox", default: 1 },
     ],
     request: ({ purge }) => del(guestPath(guest), { purge }),

@@ -2,6 +2,7 @@ import { type Guest, put, useApi } from "@/api";
 import { Diff, type Version, Versions } from "@/components/Versions";
 import { dateTime } from "@/lib/format";
 import { blocked, type Config, configPath, isDisk, loadConfig } from "@/pages/guest/config";
+import { Changes, RawToggle } from "@/pages/guest/Described";
 import { guestPath } from "@/state";
 import { Loaded, Notice, openForm, toast, updateParams } from "@/ui";
 
@@ -24,13 +25,16 @@ async function restore(guest: Guest, version: Version) {
   if (!keys.length) return toast("The settings already match this version. Disks are not restored.", "info");
   const listing = (config: Config) =>
     keys.map((key) => (key in config ? `${key}: ${text(config, key)}\n` : "")).join("");
+  const changing = (config: Config) => Object.fromEntries(keys.map((key) => [key, config[key]]));
   return openForm({
     title: `Restore the settings of ${dateTime(version.time)}`,
     submitLabel: "Restore",
     intro: "These settings change:",
     preview: () => (
       <>
-        <Diff before={listing(current)} after={listing(wanted)} />
+        <Changes before={changing(current)} after={changing(wanted)}>
+          <Diff before={listing(current)} after={listing(wanted)} />
+        </Changes>
         {disks.length > 0 && <Notice>Disks are not restored: {disks.join(", ")}.</Notice>}
       </>
     ),
@@ -46,6 +50,12 @@ export default function GuestHistory({ guest }: { guest: Guest }) {
       {(versions) => (
         <Versions
           versions={versions}
+          toolbar={<RawToggle />}
+          compare={(before, after) => (
+            <Changes before={(before?.options ?? {}) as Config} after={after.options as Config}>
+              <Diff before={before?.content ?? ""} after={after.content} />
+            </Changes>
+          )}
           restore={(version) => ({ disabled: blocked(guest, "VM.Config.Options"), run: () => restore(guest, version) })}
         />
       )}

@@ -45,7 +45,10 @@ function sendFile(request: XMLHttpRequest, path: string, { file, filename, ...pa
   });
 }
 
-export function upload(storage: Storage, content: string) {
+/** Called with the ID of the new volume. */
+type OnDone = (volid: string) => void;
+
+export function upload(storage: Storage, content: string, onDone?: OnDone) {
   const request = new XMLHttpRequest();
   const progress = signal<ProgressEvent | undefined>(undefined);
   request.upload.onprogress = (event) => {
@@ -63,11 +66,12 @@ export function upload(storage: Storage, content: string) {
         label: "File",
         type: "file",
         required: true,
-        onChange: ({ file }) => ({ filename: safeName((file as File | undefined)?.name) }),
+        suggest: ({ file }) => ({ filename: safeName((file as File | undefined)?.name) }),
       },
       ...FILE_FIELDS,
     ],
     submit: (values) => sendFile(request, `${storagePath(storage)}/upload`, { content, ...values }),
+    onDone: (_upid, { filename }) => onDone?.(`${storage.storage}:${content}/${filename}`),
     cli: ({ filename = "FILE" }) =>
       shellCommand(
         "kvorum",
@@ -93,7 +97,7 @@ export function upload(storage: Storage, content: string) {
   });
 }
 
-export function downloadUrl(storage: Storage, content: string) {
+export function downloadUrl(storage: Storage, content: string, onDone?: OnDone) {
   return openForm({
     title: `Download to ${storage.storage}`,
     submitLabel: "Download",
@@ -103,7 +107,7 @@ export function downloadUrl(storage: Storage, content: string) {
         label: "URL",
         required: true,
         wide: true,
-        onChange: (values) => ({ filename: safeName(String(values.url).split(/[?#]/)[0].split("/").at(-1)) }),
+        suggest: (values) => ({ filename: safeName(String(values.url).split(/[?#]/)[0].split("/").at(-1)) }),
       },
       ...FILE_FIELDS,
       {
@@ -115,6 +119,7 @@ export function downloadUrl(storage: Storage, content: string) {
       },
     ],
     request: (values) => post(`${storagePath(storage)}/download-url`, { content, ...values }),
+    onDone: (_upid, { filename }) => onDone?.(`${storage.storage}:${content}/${filename}`),
   });
 }
 

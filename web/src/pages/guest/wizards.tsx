@@ -1,28 +1,32 @@
 /** The wizards that create VMs and containers. */
-import { get, type Params, post, url } from "@/api";
-import { formatProperties } from "@/lib/properties";
-import { can, link, navigate, nodes, onlineNodes, route } from "@/state";
-import { type Field, openForm, type Values, volumeOptions } from "@/ui";
-import { collapse, withErrorKeys } from "./config";
+import { errorText, get, type Params, post, send, url } from "@/api";
+import { can, link, navigate, nodes, route } from "@/state";
+import { waitForTask } from "@/state/tasks";
+import { type Field, IN_MAINTENANCE, openForm, placementOptions, toast, type Values } from "@/ui";
+import { collapse, freeKey, withErrorKeys } from "./config";
 import * as shared from "./fields";
+import { Review } from "./review";
+import { withRules } from "./rules";
+import { DISK_FIELDS, isDiskField, mediumField, plannedDisks } from "./wizardParts";
 
 const step = (name: string, fields: Field[]) => withErrorKeys(fields).map((field) => ({ ...field, step: name }));
 const isWindows = (values: Values) => String(values.ostype).startsWith("win");
-const volumes = (content: string) => ({
-  wide: true,
-  dependsOn: ["node"],
-  options: (values: Values) => volumeOptions(values.node, content),
-});
 
 function generalStep(name: Field): Field[] {
   return step("General", [
     name,
-    shared.VMID,
-    { name: "node", label: "Node", required: true, options: () => onlineNodes.value },
+    shared.NEW_VMID,
+    { name: "node", label: "Node", required: true, options: placementOptions },
     shared.POOL,
     shared.TAGS,
     { name: "start", label: "Start after creation", type: "checkbox" },
     shared.ON_BOOT,
+    {
+      name: "ha",
+      label: "Recover on another node after a failure (HA)",
+      type: "checkbox",
+      when: () => can("/", "Sys.Console"),
+    },
   ]);
 }
 
@@ -43,82 +47,60 @@ function osDefaults(values: Values): Values {
     tpm: preset.tpm,
     "machine.type": preset.machine,
     "agent.enabled": preset.agent,
-    bus: preset.bus,
+    "disk0.bus": preset.bus,
     "net0.model": preset.nic,
     "cpu.cputype": preset.cpu,
     cores: preset.cores,
     memory: preset.memory,
-    size: preset.disk_gib,
+    "disk0.size": preset.disk_gib,
   };
 }
 
 const VM_FIELDS = [
   ...generalStep({ name: "name", label: "Name" }),
   ...step("System", [
-    {
-      name: "iso",
-      label: "ISO image",
-      placeholder: "None",
-      errorKey: "ide2",
-      hint: "Upload ISO images on a storage's page.",
-      ...volumes("iso"),
-    },
-    { ...shared.OS_TYPE, required: true, onChange: osDefaults },
+    { ...mediumField("iso", "ISO image", "iso"), placeholder: "None", errorKey: "ide2" },
+    { ...shared.OS_TYPE, required: true, suggest: osDefaults },
     { ...shared.FIRMWARE, required: true },
     { ...shared.MACHINE, required: true },
     shared.DISPLAY,
-    {
-      name: "drivers",
-      label: "Driver ISO image",
-      placeholder: "None",
-      when: isWindows,
-      advanced: true,
-      ...volumes("iso"),
-    },
+    { ...mediumField("drivers", "Driver ISO image", "iso"), placeholder: "None", when: isWindows, advanced: true },
     { name: "tpm", label: "TPM 2.0", type: "checkbox", errorKey: "tpmstate0" },
     shared.AGENT,
   ]),
-  ...step("Disk", [
-    shared.storageField("images"),
-    { ...shared.DISK_SIZE, errorKey: "scsi0", hint: "0 creates no disk." },
-    shared.DISK_BUS,
-    { name: "discard", label: "Return freed blocks to the storage (discard)", type: "checkbox", default: 1 },
-  ]),
+  ...step("Disks", DISK_FIELDS),
   ...step("Resources", [
     shared.CORES,
     shared.MEMORY,
     shared.CPU_TYPE,
     { ...shared.SOCKETS, advanced: true },
     { ...shared.BALLOON, advanced: true },
+    shared.NUMA,
   ]),
   ...networkStep("qemu"),
 ];
 
-function vmParams({ iso = "none", drivers, tpm, storage, size, bus, discard, ...values }: Values): Params {
+function vmParams({ iso = "none", drivers, tpm, ...values }: Values): Params {
   const preset = shared.osPreset(values.ostype);
-  const disk = Number(size) > 0 && `${bus}0`;
+  const storage = values["disk0.storage"];
+  const disks = plannedDisks(values);
+  const drives = Object.fromEntries(disks.map(({ key, value }) => [key, value]));
   return {
-    ...collapse(values),
+    ...collapse(Object.fromEntries(Object.entries(values).filter(([name]) => !isDiskField(name)))),
     scsihw: preset.scsihw,
-    ...(disk && { [disk]: formatProperties({ "": `${storage}:${size}`, discard: discard ? "on" : "" }) }),
+    ...drives,
     ide2: `${iso},media=cdrom`,
-    sata1: drivers && `${drivers},media=cdrom`,
+    [freeKey(drives, "sata")]: drivers && `${drivers},media=cdrom`,
     efidisk0: values.bios === "ovmf" ? `${storage}:1,efitype=4m,pre-enrolled-keys=${preset.secure_boot}` : undefined,
     tpmstate0: tpm ? `${storage}:1,version=v2.0` : undefined,
-    boot: `order=${[disk, "ide2", values["net0.bridge"] && "net0"].filter(Boolean).join(";")}`,
+    boot: `order=${[disks[0]?.key, "ide2", values["net0.bridge"] && "net0"].filter(Boolean).join(";")}`,
   };
 }
 
 const CONTAINER_FIELDS = [
   ...generalStep({ name: "hostname", label: "Hostname" }),
   ...step("System", [
-    {
-      name: "ostemplate",
-      label: "Template",
-      required: true,
-      hint: "Download templates on a storage's page.",
-      ...volumes("vztmpl"),
-    },
+    { ...mediumField("ostemplate", "Template", "vztmpl"), required: true },
     { name: "password", label: "Root password", type: "password" },
     {
       name: "repeat",
@@ -160,11 +142,23 @@ function containerParams({ storage, size, repeat: _repeat, ...values }: Values):
   return { ...collapse(values), rootfs: `${storage}:${size}` };
 }
 
-/** Return the node being viewed, or else the one with the most free memory. */
-function suggestedNode(): string | undefined {
-  const online = nodes.value.filter((node) => node.status === "online");
+/** Return the node being viewed, or else the one with the most free memory. Nodes in maintenance come last. */
+async function suggestedNode(): Promise<string | undefined> {
+  const choices = await placementOptions();
+  const usable = nodes.value.filter(({ node }) =>
+    choices.some((one) => one.value === node && one.detail !== IN_MAINTENANCE),
+  );
   const free = ({ maxmem = 0, mem = 0 }) => maxmem - mem;
-  return (online.find(({ node }) => node === route.value[1]) ?? online.sort((a, b) => free(b) - free(a))[0])?.node;
+  const best = usable.find(({ node }) => node === route.value[1]) ?? usable.sort((a, b) => free(b) - free(a))[0];
+  return best?.node ?? choices[0]?.value;
+}
+
+/** Hand a guest to HA once its creation has succeeded, also if the dialog is closed by then. */
+async function addToHa(upid: string, sid: string, start: unknown) {
+  if (!(await waitForTask(upid).catch(() => false))) return;
+  await send(post("/cluster/ha/resources", { sid, state: start ? "started" : "stopped" })).catch((error) =>
+    toast(`${sid} was created, but not added to HA: ${errorText(error)}`, "error"),
+  );
 }
 
 async function openWizard(
@@ -174,13 +168,22 @@ async function openWizard(
   toParams: (values: Values) => Params,
   initial: Values,
 ) {
+  const [vmid, node, checked] = await Promise.all([get("/cluster/nextid"), suggestedNode(), withRules(type, fields)]);
+  const params = ({ node: _node, network: _network, ha: _ha, ...values }: Values) => toParams(values);
+  const request = (values: Values) => post(url`/nodes/${values.node}/${type}`, params(values));
   return openForm({
     title,
-    fields,
+    fields: checked,
     submitLabel: "Create",
-    initial: { ...initial, vmid: await get("/cluster/nextid"), node: suggestedNode(), pool: shared.defaultPool() },
-    request: ({ node, network: _network, ...values }) => post(url`/nodes/${node}/${type}`, toParams(values)),
-    onDone: (_upid, { vmid }) => navigate(link("guest", vmid)),
+    initial: { ...initial, vmid, node, pool: shared.defaultPool(), "net0.firewall": 1 },
+    review: (values) => <Review type={type} values={values} params={params(values)} />,
+    request,
+    submit: async (values) => {
+      const upid = await send<string>(request(values));
+      if (values.ha) addToHa(upid, `${type === "qemu" ? "vm" : "ct"}:${values.vmid}`, values.start);
+      return upid;
+    },
+    onDone: (_upid, values) => navigate(link("guest", values.vmid)),
   });
 }
 

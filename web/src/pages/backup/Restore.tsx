@@ -1,0 +1,150 @@
+/** The dialog that restores a backup to a new guest or over an existing one. */
+import { type Guest, get, post, type Row, type Storage, url, useQuery } from "@/api";
+import { dateTime } from "@/lib/format";
+import { can, guestLabel, onlineNodes } from "@/state";
+import {
+  type Field,
+  Loaded,
+  labelled,
+  Notice,
+  openForm,
+  placementOptions,
+  storageOptions,
+  type Values,
+  volumeLabel,
+} from "@/ui";
+import { BANDWIDTH, CORES, defaultPool, guestById, MEMORY, POOL, toKib, VMID } from "../guest/fields";
+import { confirmId, diskNames, Losses, loadLosses } from "../guest/losses";
+import { withRules } from "../guest/rules";
+
+type Backup = Row<"/nodes/{node}/storage/{storage}/content">;
+type GuestType = Guest["type"];
+
+const AS_IN_BACKUP = "As in the backup";
+
+/** Return the guest that the restore would replace. */
+const targetOf = ({ vmid }: Values) => guestById(vmid);
+
+function obstacle(target: Guest, type: GuestType, storage: Storage): string | false {
+  const name = guestLabel(target);
+  if (target.type !== type)
+    return `${name} cannot be replaced by a ${type === "qemu" ? "VM" : "container"}. Choose another ID.`;
+  if (!onlineNodes.value.includes(target.node))
+    return `${name} is on ${target.node}, which is offline. Choose another ID.`;
+  if (!storage.shared && target.node !== storage.node)
+    return `${name} is on ${target.node}, but only ${storage.node} can read this backup. Choose another ID.`;
+  if (target.lock) return `${name} is locked (${target.lock}).`;
+  return target.status === "running" && `${name} is running. Stop it first, or choose another ID.`;
+}
+
+function Overwrite({ target }: { target: Guest }) {
+  const query = useQuery(target.id, () => loadLosses(target));
+  return (
+    <Notice tone="warning">
+      <strong>This overwrites {guestLabel(target)}.</strong>
+      <Loaded query={query}>
+        {({ config, snapshots }) => (
+          <Losses items={["The configuration", ...snapshots, ...diskNames(config, { attachedOnly: true })]}>
+            {" "}
+            It loses the following. A disk is kept only if the backup has no replacement for it.
+          </Losses>
+        )}
+      </Loaded>
+    </Notice>
+  );
+}
+
+function fields(storage: Storage, type: GuestType): Field[] {
+  const isNew = (values: Values) => !targetOf(values);
+  const overrides: Field[] = [
+    { name: type === "qemu" ? "name" : "hostname", label: "Name" },
+    { ...MEMORY, advanced: true },
+    { ...CORES, advanced: true },
+    {
+      name: "unprivileged",
+      label: "Privileges",
+      options: labelled({ 1: "Unprivileged", 0: "Privileged: root can take over the node" }),
+      when: () => type === "lxc" && can("/", "Sys.Modify"),
+      advanced: true,
+    },
+  ];
+  return [
+    { ...VMID, label: "Guest ID" },
+    {
+      name: "node",
+      label: "Node",
+      required: true,
+      options: storage.shared ? placementOptions : [storage.node],
+      when: isNew,
+    },
+    {
+      name: "storage",
+      label: "Storage",
+      placeholder: AS_IN_BACKUP,
+      dependsOn: ["node", "vmid"],
+      options: (values) =>
+        storageOptions(targetOf(values)?.node ?? values.node, type === "qemu" ? "images" : "rootdir"),
+    },
+    { ...POOL, when: (values) => isNew(values) && POOL.when?.(values) },
+    ...overrides.map((field) => ({ ...field, placeholder: AS_IN_BACKUP })),
+    BANDWIDTH,
+    {
+      name: "unique",
+      label: "New MAC addresses",
+      type: "checkbox",
+      hint: "Needed if the original guest runs on the same network.",
+    },
+    { name: "start", label: "Start afterwards", type: "checkbox" },
+    {
+      ...confirmId((values) => targetOf(values)?.vmid),
+      wide: true,
+      resetOn: ["vmid"],
+      when: (values) => {
+        const target = targetOf(values);
+        return target && !obstacle(target, type, storage);
+      },
+      above: (values) => <Overwrite target={targetOf(values) as Guest} />,
+    },
+  ];
+}
+
+/** Restore a backup. `vmid` is the suggested target; the default is the next free ID. */
+export async function restore(storage: Storage, backup: Backup, vmid?: number) {
+  const type = backup.format.includes("vm") ? "qemu" : "lxc";
+  const source = type === "qemu" ? { archive: backup.volid } : { ostemplate: backup.volid, restore: 1 };
+  const original = guestById(backup.vmid);
+  const subject = backup.vmid ? `${type === "qemu" ? "VM" : "CT"} ${backup.vmid}` : "a guest";
+  return openForm({
+    title: "Restore backup",
+    intro: (
+      <>
+        The backup of {subject} from {dateTime(backup.ctime)}
+        <br />
+        <small>{volumeLabel(backup.volid)}</small>
+      </>
+    ),
+    submitLabel: "Restore",
+    danger: (values) => Boolean(targetOf(values)),
+    initial: {
+      node: storage.node,
+      vmid: vmid ?? Number(await get("/cluster/nextid")),
+      pool: defaultPool(original?.pool),
+    },
+    fields: await withRules(type, fields(storage, type)),
+    blocked: (values) => {
+      const target = targetOf(values);
+      // The restore itself creates and locks the guest, but the reason is not shown while it runs.
+      return target && obstacle(target, type, storage);
+    },
+    request: ({ node, confirm, bwlimit, ...values }) => {
+      const target = targetOf(values);
+      const force = target && Number(confirm) === target.vmid ? 1 : undefined;
+      return post(url`/nodes/${target?.node ?? node}/${type}`, {
+        ...values,
+        ...source,
+        force,
+        bwlimit: toKib(bwlimit),
+      });
+    },
+  });
+}

@@ -1,0 +1,195 @@
+/** Dialogs that add, resize, move and remove a guest's volumes. */
+import { type Guest, type Params, post, put } from "@/api";
+import { bytes } from "@/lib/format";
+import { guestLabel, guestPath, guests } from "@/state";
+import { type Action, confirmAction, type Field, Notice, openForm, type Values, volumeLabel } from "@/ui";
+import { numberError } from "@/ui/validation";
+import { type Config, configPath, freeKey, loadConfig, parseOption, stem, withDevice } from "./config";
+import { sizeBytes } from "./describe";
+import { formatField, importField, newDisk, newDiskFields } from "./diskFields";
+import { BANDWIDTH, DISK_BUS, DISK_SIZE, guestById, storageField, toKib } from "./fields";
+import { diskName, Losses } from "./losses";
+
+const MOUNT_PATH: Field = { name: "mp", label: "Path in the container", required: true, placeholder: "/srv/data" };
+
+const storageOf = (guest: Guest) => storageField(guest.type === "qemu" ? "images" : "rootdir", guest.node);
+const placeField = (guest: Guest) => (guest.type === "qemu" ? DISK_BUS : MOUNT_PATH);
+
+function addVolume(guest: Guest, title: string, fields: Field[], options: (values: Values, config: Values) => Params) {
+  // For VMs, POST runs the change as a task, which a long import needs.
+  const method = guest.type === "qemu" ? post : put;
+  return openForm({
+    title: `${title}: ${guestLabel(guest)}`,
+    fields,
+    submitLabel: "Add",
+    done: `${guestLabel(guest)} has the new volume.`,
+    load: () => loadConfig(guest),
+    request: (values, config) => method(configPath(guest), { ...options(values, config), digest: config.digest }),
+  });
+}
+
+function placed(volume: string, { bus, mp = "", backup = 1 }: Values, config: Values): Params {
+  return bus ? { [freeKey(config, bus)]: volume } : { [freeKey(config, "mp")]: `${volume},mp=${mp},backup=${backup}` };
+}
+
+const placedDisk = (values: Values, config: Values) => placed(newDisk(values), values, config);
+
+export function addDisk(guest: Guest) {
+  if (guest.type === "qemu") return addVolume(guest, "Add disk", newDiskFields(guest.node), placedDisk);
+  const backup: Field = { name: "backup", label: "Include in backups", type: "checkbox", default: 1 };
+  const fields = [storageOf(guest), { ...DISK_SIZE, default: 8 }, MOUNT_PATH, backup];
+  return addVolume(guest, "Add mount point", fields, (values, config) =>
+    placed(`${values.storage}:${values.size}`, values, config),
+  );
+}
+
+export function importDisk(guest: Guest) {
+  const settings = newDiskFields(guest.node).filter(({ name }) => name !== "size");
+  return addVolume(guest, "Import disk", [{ ...importField(guest.node), required: true }, ...settings], placedDisk);
+}
+
+export const attachDisk = (guest: Guest, volume: string) =>
+  addVolume(guest, `Attach ${volumeLabel(volume)}`, [placeField(guest)], (values, config) =>
+    placed(volume, values, config),
+  );
+
+export function addEfiDisk(guest: Guest) {
+  const secure: Field = { name: "keys", label: "Enrol the Secure Boot keys", type: "checkbox", default: 1 };
+  return addVolume(guest, "Add EFI disk", [storageOf(guest), secure], ({ storage, keys }) => ({
+    efidisk0: `${storage}:1,efitype=4m,pre-enrolled-keys=${keys}`,
+  }));
+}
+
+export const addTpm = (guest: Guest) =>
+  addVolume(guest, "Add TPM", [storageOf(guest)], ({ storage }) => ({ tpmstate0: `${storage}:1,version=v2.0` }));
+
+export const addCloudInitDrive = (guest: Guest) =>
+  addVolume(guest, "Add cloud-init drive", [storageOf(guest), DISK_BUS], (values, config) =>
+    placed(`${values.storage}:cloudinit`, values, config),
+  );
+
+const nounOf = (guest: Guest) => (guest.type === "qemu" ? "disk" : "volume");
+/** Unlike `bytes`, this shows a small addition to a large disk. */
+const gibibytes = (size: number) =>
+  size < 2 ** 30
+    ? bytes(size)
+    : `${(size / 2 ** 30).toLocaleString("en", { maximumFractionDigits: 3, useGrouping: false })} GiB`;
+
+function resize(guest: Guest, key: string, config: Config) {
+  const current = sizeBytes(parseOption(key, config[key]).size);
+  const added: Field = { ...DISK_SIZE, label: "Size to add (GiB)", min: 0.001, hint: "A disk cannot be shrunk again." };
+  function result({ size }: Values) {
+    if (current === undefined) return null;
+    if (numberError(String(size), added)) return <Notice>The current size is {gibibytes(current)}.</Notice>;
+    return (
+      <Notice>
+        The disk grows from {gibibytes(current)} to <strong>{gibibytes(current + Number(size) * 2 ** 30)}</strong>.
+        {guest.type === "qemu" && " Afterwards, grow the partition and the file system in the guest."}
+      </Notice>
+    );
+  }
+  return openForm({
+    title: `Resize ${key}: ${guestLabel(guest)}`,
+    submitLabel: "Resize",
+    fields: [added],
+    preview: result,
+    request: ({ size = 0 }) =>
+      put(`${guestPath(guest)}/resize`, { disk: key, size: `+${size}G`, digest: config.digest }),
+  });
+}
+
+function move(guest: Guest, key: string, config: Config) {
+  const noun = nounOf(guest);
+  return openForm({
+    title: `Move ${key}: ${guestLabel(guest)}`,
+    intro: diskName(key, config[key]),
+    submitLabel: "Move",
+    fields: [
+      { ...storageOf(guest), placeholder: "Choose a storage" },
+      ...(guest.type === "qemu" && !key.startsWith("tpm") ? [formatField()] : []),
+      BANDWIDTH,
+      {
+        name: "delete",
+        label: "Delete the original afterwards",
+        type: "checkbox",
+        hint: "Otherwise it stays as an unused disk.",
+      },
+    ],
+    request: ({ bwlimit, ...values }) =>
+      post(`${guestPath(guest)}/move_${noun}`, {
+        [noun]: key,
+        ...values,
+        bwlimit: toKib(bwlimit),
+        digest: config.digest,
+      }),
+  });
+}
+
+/** List the free keys of another guest for a disk, the one on the same bus first. */
+async function freeKeys(target: Guest | undefined, key: string): Promise<string[]> {
+  if (!target) return [];
+  const config = await loadConfig(target);
+  if (/^(efi|tpm)/.test(key)) return key in config ? [] : [key];
+  const buses = target.type === "qemu" ? ["scsi", "virtio", "sata", "ide"] : ["mp"];
+  return [...new Set([stem(key), ...buses])].map((bus) => freeKey(config, bus));
+}
+
+function reassign(guest: Guest, key: string, config: Config) {
+  const noun = nounOf(guest);
+  const others = guests.value.filter(
+    ({ vmid, type, node, template }) => vmid !== guest.vmid && type === guest.type && node === guest.node && !template,
+  );
+  return openForm({
+    title: `Reassign ${key}: ${guestLabel(guest)}`,
+    intro: `${diskName(key, config[key])}. Both guests must be on ${guest.node} and stopped.`,
+    submitLabel: "Reassign",
+    fields: [
+      {
+        name: "target-vmid",
+        label: "Target guest",
+        required: true,
+        placeholder: "Choose a guest",
+        options: others.map((other) => ({ value: String(other.vmid), label: guestLabel(other) })),
+      },
+      {
+        name: `target-${noun}`,
+        label: "Attach as",
+        required: true,
+        dependsOn: ["target-vmid"],
+        options: (values) => freeKeys(guestById(values["target-vmid"]), key),
+      },
+    ],
+    request: (values) => post(`${guestPath(guest)}/move_${noun}`, { [noun]: key, ...values, digest: config.digest }),
+  });
+}
+
+export function diskActions(guest: Guest, key: string, value: unknown): Action[] {
+  const action = (label: string, open: typeof resize): Action => ({
+    label,
+    run: () => withDevice(guest, key, (config) => open(guest, key, config)),
+  });
+  const remove = (verb: string, consequence: string): Action => ({
+    label: verb,
+    danger: true,
+    run: () =>
+      withDevice(guest, key, (config) =>
+        confirmAction(
+          `${verb} ${key}: ${guestLabel(guest)}`,
+          <Losses items={[diskName(key, config[key])]}>{consequence}</Losses>,
+          put(configPath(guest), { delete: key, digest: config.digest }),
+          verb,
+        ),
+      ),
+  });
+  if (key.startsWith("unused"))
+    return [
+      remove("Delete", "This deletes the volume and all data on it, permanently unless its storage has a trash:"),
+    ];
+  const detach = remove("Detach", "The guest loses access to this disk. The data is kept:");
+  if (parseOption(key, value).file?.startsWith("/")) return key === "rootfs" ? [] : [detach];
+  return [
+    ...(/^(efi|tpm)/.test(key) ? [] : [action("Resize", resize)]),
+    action("Move to another storage", move),
+    ...(key === "rootfs" ? [] : [action("Reassign to another guest", reassign), detach]),
+  ];
+}
