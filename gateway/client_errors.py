@@ -42,6 +42,7 @@ WORDINGS = (
     Wording(r"DELETE /nodes/\{node\}/lxc/\{vmid\}", _IS_RUNNING, "unable to destroy CT {vmid} - container is running"),
     # Telmate's library.
     Wording(_POOL, r"(?P<all>pool '[^']*' is not empty.*)", "delete pool failed: {all}"),
+    Wording(r"GET /pools(/\{poolid\})?", r"no such pool (?P<name>'[^']*').*", "pool {name} does not exist"),
     Wording(_POOL, _MISSING, "delete pool failed: pool '{poolid}' does not exist"),
     Wording(r"DELETE /access/groups/\{groupid\}", _MISSING, "delete group failed: group '{groupid}' does not exist"),
     Wording(

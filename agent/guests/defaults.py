@@ -68,8 +68,12 @@ def _with_mac(kind: GuestKind, key: str, value: str, mac: str, *, overwrite: boo
     model, present = model_and_mac(value, key=key)
     if present and not overwrite:
         return value
-    options = parse_properties(value, default_key="model", field=key)
-    rest = {name: option for name, option in options.items() if name not in ("model", "macaddr", model)}
+    return render_nic(model, mac, parse_properties(value, default_key="model", field=key))
+
+
+def render_nic(model: str, mac: str, options: Mapping[str, str]) -> str:
+    """Render a VM's NIC in Proxmox VE's order. Cluster API finds the address only directly before the bridge."""
+    rest = {name: options[name] for name in sorted(options) if name not in ("model", "macaddr", model)}
     return render_properties({model: mac, **rest})
 
 

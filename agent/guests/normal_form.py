@@ -13,6 +13,7 @@ from kvorum.config.sizes import render_size
 from kvorum.errors import InvalidInput, KvorumError
 
 from .context import Storages
+from .defaults import render_nic
 from .disk_config import is_disk_key, parse_disk
 from .inventory import GuestKind
 
@@ -49,8 +50,7 @@ def _normalised(option: Option, kind: GuestKind, key: str, value: str) -> str:
     if kind is GuestKind.container:
         return render_properties(found)
     model, mac = model_and_mac(value, key=key)
-    rest = {name: text for name, text in found.items() if name not in ("model", "macaddr", model)}
-    return render_properties({model: mac, **rest}) if mac else value
+    return render_nic(model, mac, found) if mac else value
 
 
 async def with_volume_sizes(

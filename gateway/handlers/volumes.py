@@ -1,7 +1,7 @@
 """`/nodes/{node}/storage/{storage}`: volumes, uploads and downloads."""
 
 from collections.abc import AsyncIterator
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from typing import Any
 
 from gateway.call import Call
@@ -10,7 +10,7 @@ from gateway.errors import ApiError, invalid_parameters
 from gateway.handlers.shared_parameters import NODE_PATH, OPTIONAL_TASK, STORAGE, TASK, VMID
 from gateway.operation import HandlingNode, Operation
 from gateway.schema import NULL, Schema, Value, flag, integer, many, record, text
-from kvorum.errors import NotFound, Timeout
+from kvorum.errors import NotFound, PermissionDenied, Timeout
 from kvorum.ids import node_resource
 from kvorum.v1 import task_pb2
 from kvorum.v1 import volume_pb2 as pb
@@ -90,9 +90,13 @@ async def delete(call: Call) -> Value:
 async def upload(call: Call) -> Value:
     """Stream an upload to the agent and return the UPID of the already finished task."""
     assert call.file is not None
-    answer: pb.UploadVolumeResponse = await call.agent.send(
-        VolumeServiceStub, "UploadVolume", _parts(_file(call, size_bytes=call.file_size), call.file)
-    )
+    file = _file(call, size_bytes=call.file_size)
+    if not call.has("overwrite"):
+        # Proxmox VE always replaces the file, and its clients rely on that. Here it takes the right to delete one.
+        with suppress(PermissionDenied):
+            await call.require(f"/storage/{file.storage}", "Datastore.Allocate")
+            file.overwrite = True
+    answer: pb.UploadVolumeResponse = await call.agent.send(VolumeServiceStub, "UploadVolume", _parts(file, call.file))
     return answer.task
 
 
@@ -198,7 +202,9 @@ _INCOMING: dict[str, Schema] = {
     "filename": text("File name on the storage", max_length=255),
     "checksum": text(optional=True, max_length=128),
     "checksum-algorithm": text(optional=True, choices=_ALGORITHMS),
-    "overwrite": flag("Replace an existing file of the same name", default=False),
+    "overwrite": flag(
+        "Replace a file of the same name. Default: 1 for an upload with Datastore.Allocate", optional=True
+    ),
 }
 _URL_PARAMETERS: dict[str, Schema] = {
     "url": text("HTTP or HTTPS URL of the file", max_length=8192),

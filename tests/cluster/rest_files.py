@@ -33,8 +33,8 @@ def test_proxmoxer_transfers_files_to_new_storage(rest: Rest, lab: Lab, tmp_path
     assert (done["exitstatus"], done["type"], done["node"]) == ("OK", "imgcopy", "n1")
     content = api.nodes("n1").storage("discs").content
     assert [(row["volid"], row["size"]) for row in content.get()] == [("discs:iso/disc.iso", 11 * MIB)]
-    with pytest.raises(ResourceException, match="already exists"):
-        Files(api, "n1", "discs").upload_local_file_to_storage(str(disc))
+    with pytest.raises(ResourceException, match="already exists"), disc.open("rb") as file:
+        api.nodes("n1").storage("discs").upload.post(content="iso", overwrite=0, filename=file)
 
     headers = {"Authorization": f"PVEAPIToken={rest.entrance.token}"}
     url = f"https://{rest.address}/api2/json/nodes/n1/storage/discs/download?volume=iso/disc.iso"

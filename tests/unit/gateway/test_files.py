@@ -14,6 +14,7 @@ from kvorum import errors
 from kvorum.v1 import volume_pb2 as pb
 
 from support.gateway_agent import BY_TOKEN, COOKIE, CSRF, UPID, FakeAgent, Front, front
+from support.gateway_rights import gate, principal
 
 UPLOAD = "/nodes/n1/storage/local/upload"
 DOWNLOAD = "/nodes/n1/storage/local/download?volume=iso/a.iso"
@@ -57,6 +58,16 @@ async def test_upload_streams_metadata_and_chunks_to_agent(client: Front, agent:
     assert b"".join(piece.data for piece in pieces) == content
     assert max(len(piece.data) for piece in pieces) < 3 << 20
     assert last.WhichOneof("part") == "end"
+
+
+@pytest.mark.parametrize(
+    ("privileges", "fields", "is_replacing"),
+    [(("Datastore.Allocate",), {}, True), (("Datastore.Allocate",), {"overwrite": "0"}, False), ((), {}, False)],
+)
+async def test_upload_replaces_a_file_if_the_caller_may_delete_it(client, agent, privileges, fields, is_replacing):
+    agent.gate = gate(principal({"/storage/local": frozenset({"Datastore.AllocateTemplate", *privileges})}))
+    assert (await client.ask("POST", UPLOAD, data=form(b"x", **fields), headers=BY_TOKEN))[0] == 200
+    assert agent.requests("UploadVolume")[0][0].file.overwrite == is_replacing
 
 
 @pytest.mark.parametrize(
