@@ -86,8 +86,10 @@ test-ha: $(STAMP)/dev ## run all HA tests
 	    tests/sim/ha tests/sim/scenarios tests/fault_ha tests/cluster/test_ha_lab.py \
 	    tests/cluster/test_redfish_fencing.py tests/cluster/test_scsi_fencing.py $(ARGS)
 
-test-api: $(STAMP)/dev .tools/clients/made ## run Proxmox VE clients against a lab and report API coverage: make test-api TIERS=tiers.json
-	PYTHONPATH=tests $(BIN)/python -m api.clients_run --programs .tools/clients $(if $(TIERS),--tiers $(TIERS)) $(if $(SCHEMA),--schema $(SCHEMA))
+test-api: $(STAMP)/dev .tools/clients/made ## run Proxmox VE clients against a lab and report API coverage: make test-api ONLY="packer bpg"
+	@tools/system-setup test-api
+	PYTHONPATH=tests $(BIN)/python -m api.clients_run --programs .tools/clients $(if $(TIERS),--tiers $(TIERS)) $(if $(SCHEMA),--schema $(SCHEMA)) \
+	    $(if $(ONLY),--only $(ONLY))
 
 fuzz-api: $(STAMP)/dev .tools/fuzz/made ## fuzz the REST API of a lab: make fuzz-api MINUTES=5 SEED=7
 	PYTHONPATH=tests $(BIN)/python -m api.fuzz_run --programs .tools/fuzz --minutes $(or $(MINUTES),5) $(if $(SEED),--seed $(SEED))
@@ -159,9 +161,10 @@ $(STAMP)/buf: $(STAMP)/packages
 	@touch $@
 
 # These are large and rarely needed, so each has its own virtual environment.
-.tools/clients/made: FOREIGN = 'ansible==12.3.0' 'proxmoxer>=2.3' 'prometheus-pve-exporter==3.10.2' requests
+.tools/clients/made: FOREIGN = 'ansible==12.3.0' 'proxmoxer>=2.3' 'prometheus-pve-exporter==3.10.2' requests \
+    'proxlb==2.3.0' 'pvecontrol==0.8.0'
 .tools/fuzz/made: FOREIGN = 'schemathesis>=4,<5'
-.tools/clients/made .tools/fuzz/made:
+.tools/clients/made .tools/fuzz/made: Makefile
 	$(PYTHON) -m venv $(@D)
 	$(@D)/bin/python -m pip install --quiet $(FOREIGN)
 	@touch $@

@@ -6,17 +6,37 @@ import argparse
 import asyncio
 import sys
 import tempfile
+from collections.abc import Callable
 from pathlib import Path
 
 from kvorum.cli.output import print_table
 from kvorum.v1 import guest_pb2
 
-from api import backup_steps, by_ansible, by_exporter, by_proxmoxer, checks, guest_steps, operations, rights
+from api import backup_steps, by_ansible, by_exporter, by_proxmoxer, checks, guest_steps, operations, parameters, rights
 from api.api_lab import Served, served
+from api.by_cluster_tools import Fence, ProxLb, PveControl
+from api.by_packer import Packer
 from api.checks import Check, Outcome
+from api.replay_bpg import Bpg
+from api.replay_kubernetes import ClusterApi, Csi
+from api.replay_telmate import Telmate
 from cluster.guest_lab import SHARED_TEMPLATE, client_of, micro
 
 NOBODY = "nobody@pve"
+# Each takes the lab, the directory of the installed programs and a temporary directory.
+CLIENTS: dict[str, Callable[[Served, Path, Path], list[Check]]] = {
+    "proxmoxer": lambda lab, *_: [*by_proxmoxer.check(lab), *guest_steps.check(lab), *backup_steps.check(lab)],
+    "exporter": lambda lab, programs, directory: by_exporter.check(lab, programs / "pve_exporter", directory),
+    "ansible": by_ansible.check,
+    "bpg": Bpg.check,
+    "telmate": Telmate.check,
+    "cluster-api": ClusterApi.check,
+    "csi": Csi.check,
+    "packer": Packer.check,
+    "fence": Fence.check,
+    "proxlb": ProxLb.check,
+    "pvecontrol": PveControl.check,
+}
 
 
 def main() -> int:
@@ -24,18 +44,20 @@ def main() -> int:
     parser.add_argument("--programs", type=Path, required=True, help="environment in which the clients are")
     parser.add_argument("--tiers", type=Path, help="JSON with the operations there could be, by tier")
     parser.add_argument("--schema", type=Path, help="JSON with what each of them asks of its caller")
+    parser.add_argument("--only", nargs="+", choices=[*CLIENTS, "coverage"], help="run only these")
     options = parser.parse_args()
-    programs = options.programs.absolute()
+    selected = options.only or [*CLIENTS, "coverage"]
     checks.quiet()
-    found: list[Check] = asyncio.run(rights.check(options.schema))
+    found: list[Check] = []
+    if "coverage" in selected:
+        found += asyncio.run(rights.check(options.schema))
+        found += parameters.check(options.schema) if options.schema else []
     with served(2) as lab, tempfile.TemporaryDirectory() as directory:
         furnish(lab)
-        found += by_proxmoxer.check(lab)
-        found += guest_steps.check(lab)
-        found += backup_steps.check(lab)
-        found += by_exporter.check(lab, programs / "bin/pve_exporter", Path(directory))
-        found += by_ansible.check(lab, programs / "bin", Path(directory))
-        asked = present(lab, options.tiers) if options.tiers else {}
+        for name in (name for name in CLIENTS if name in selected):
+            print(name, flush=True)
+            found += CLIENTS[name](lab, options.programs.absolute() / "bin", Path(directory))
+        asked = present(lab, options.tiers) if options.tiers and "coverage" in selected else {}
     return tell(found, asked)
 
 
@@ -66,7 +88,7 @@ def tell(found: list[Check], asked: dict[str, list[operations.Asked]]) -> int:
     if asked:
         print_table(operations.counted(asked), columns=["tier", "operations", *operations.Presence])
     else:
-        print("no list of operations was given: their tiers are not counted")
+        print("coverage was not counted: it needs a list of operations")
     print()
     print_table(checks.counted(found), columns=["client", "checks", *Outcome])
     stricter = [f"{one.name}: {one.detail}" for one in found if one.outcome is Outcome.passed and one.detail]
