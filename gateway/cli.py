@@ -16,6 +16,7 @@ from gateway.parameters import Raw, merge
 from gateway.schema import Value
 from kvorum.cli.output import output_option, print_json, print_table
 from kvorum.cli.session import Session
+from kvorum.cli.setup.aliases import PROGRAMS
 
 
 @click.group()
@@ -50,6 +51,17 @@ _command("get", "GET", "Read a resource (GET).")
 _command("create", "POST", "Create a resource or run an action (POST).")
 _command("set", "PUT", "Update a resource (PUT).")
 _command("delete", "DELETE", "Delete a resource (DELETE).")
+
+
+@api.command(hidden=True)
+@click.argument("program", type=click.Choice(sorted(PROGRAMS)))
+@click.argument("words", nargs=-1)
+@click.pass_context
+def pve(ctx: click.Context, program: str, words: Sequence[str]) -> None:
+    """Run a Proxmox VE command. The links that 'kvorum aliases' creates lead here."""
+    from gateway.shell.engine import run
+
+    ctx.exit(run(ctx.obj, program, words))
 
 
 async def run_request(session: Session, method: str, path: str, pairs: Sequence[tuple[str, Raw]]) -> Value:

@@ -16,6 +16,7 @@ from agent.storage.import_source import open_import
 from agent.storage.manager import Announce
 from agent.tasks import TaskHandle, UndoStep
 from agent.tasks.queue_state import AccessMode
+from kvorum.config.guest import UNUSED_KEY
 from kvorum.config.sizes import render_size
 from kvorum.errors import InvalidInput
 from kvorum.ids import Vmid, Volid, parse_volid
@@ -144,7 +145,9 @@ async def make_volumes(
         if spec.size_bytes and not size_bytes:
             handle.warn(f"{spec.disk.key}: the size of {volid} is not limited; use format=raw to enforce it")
         line = spec.disk.at(volid)
-        made[spec.disk.key] = line.render(size=render_size(size_bytes), import_from=None, format=None)
+        # An unused entry is a bare volume ID, which scripts append their options to.
+        size = None if UNUSED_KEY.fullmatch(spec.disk.key) else render_size(size_bytes)
+        made[spec.disk.key] = line.render(size=size, import_from=None, format=None)
     return made
 
 

@@ -234,13 +234,13 @@ def _fast_exit(code: int) -> None:
 
 
 def _alias_arguments() -> list[str] | None:
-    """Return the translated arguments if invoked as an alias, otherwise None."""
+    """Return the arguments that run the alias by which the program was invoked, or None."""
     name = sys.argv[0].rpartition("/")[2]
     if name == "kvorum" or name.endswith(".py"):
         return None
-    from kvorum.cli.setup.aliases import PROGRAMS, translate
+    from kvorum.cli.setup.aliases import PROGRAMS
 
-    return translate(name, sys.argv[1:]) if name in PROGRAMS else None
+    return ["api", "pve", "--", name, *sys.argv[1:]] if name in PROGRAMS else None
 
 
 def _finish_dry_run(error: Exception) -> None:

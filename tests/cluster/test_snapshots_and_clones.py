@@ -1,13 +1,17 @@
-"""Snapshots, clones, pending changes and the aliases, with real QEMU and LXC."""
+"""Snapshots, clones, pending changes and Proxmox VE's commands, with real QEMU and LXC."""
 
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+import kvorum
 from kvorum.errors import KvorumError, Refused
+from kvorum.node import FRONT_SOCKET
 from kvorum.v1.guest_pb2 import GUEST_KIND_CONTAINER, GUEST_KIND_VM
 
+from cluster import shell_scripts
 from cluster.guest_lab import BUSYBOX, TEMPLATE, beat_after, beats, client_of, cluster_lab, micro, state, until
+from cluster.shell_scripts import run_script
 
 pytestmark = pytest.mark.cluster
 
@@ -148,6 +152,35 @@ def test_qm_hotplugs_and_shows_pending_changes(lab, client):
     qm("reboot 150")
     assert "memory: 32\n" in qm("config 150 --current")
     remove(client, 150)
+
+
+def test_the_cloud_image_tutorial_gives_a_vm_that_boots(lab, client):
+    run_script(lab.node("n1"), shell_scripts.CLOUD_IMAGE)
+    beat_after(client, 123, 0)
+    assert not [key for key in client.guests.get(9000).config if key.startswith("unused")]
+    remove(client, 123)
+    client.tasks.wait(client.guests.delete(9000))
+
+
+def test_the_api_user_tutorial_gives_a_token_with_the_role(lab):
+    node = lab.node("n1")
+    secret = run_script(node, shell_scripts.API_USER).split()[-1]
+    with kvorum.connect(f"unix:{node.path(FRONT_SOCKET)}", token=f"terraform-prov@pve!provider={secret}") as client:
+        granted = client.access.verify().capabilities.by_area["vms"].propagated
+    assert set(granted) == {"VM.Allocate", "VM.Audit", "VM.Clone"}
+
+
+def test_the_commands_of_community_scripts_create_a_container(lab, client):
+    run_script(lab.node("n1"), shell_scripts.CONTAINER)
+    config = client.guests.get(777).config
+    assert "100% app" in config["description"] and config["dev0"] == "/dev/zero,gid=45"
+    remove(client, 777)
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("script", ["GUEST_VERBS", "CLUSTER_VERBS"])
+def test_other_shell_commands(lab, script):
+    run_script(lab.node("n1"), getattr(shell_scripts, script))
 
 
 @pytest.mark.soak

@@ -63,12 +63,13 @@ def snapshots(session: Session, vmid: int, pve: bool, output: str) -> None:
     if output == "json":
         print_json(found)
     elif pve:
-        click.echo("\n".join(_tree(rows)))
+        click.echo("\n".join(snapshot_tree(rows)))
     else:
         print_table(rows, columns=("name", "parent", "time", "ram", "state", "description"))
 
 
-def _tree(rows: list[dict[str, Any]]) -> Iterator[str]:
+def snapshot_tree(rows: list[dict[str, Any]]) -> Iterator[str]:
+    """Draw snapshots as Proxmox VE does. Each row has a name, parent, time and description."""
     names = {row["name"] for row in rows}
     stack, left = [(0, row) for row in reversed(rows) if row["parent"] not in names], list(rows)
     while left:

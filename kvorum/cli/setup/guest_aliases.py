@@ -1,4 +1,4 @@
-"""Translation of `qm` and `pct` subcommands and options to those of `kvorum vm` and `kvorum ct`."""
+"""The `qm` and `pct` part of `alias_translation`, as released in Kvorum 0.2. Do not extend it."""
 
 import os
 from collections.abc import Mapping

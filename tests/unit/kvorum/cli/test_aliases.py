@@ -1,4 +1,4 @@
-"""Proxmox VE command aliases."""
+"""The links for Proxmox VE commands, and the released translation of their arguments."""
 
 import subprocess
 import sys
@@ -6,9 +6,10 @@ from pathlib import Path
 
 import pytest
 import rich_click as click
+from click.testing import CliRunner
 
 from kvorum.cli.main import root
-from kvorum.cli.setup.aliases import _PROGRAMS, translate
+from kvorum.cli.setup.alias_translation import _PROGRAMS, translate
 from kvorum.cli.setup.guest_aliases import VERBS
 from kvorum.errors import Unsupported
 
@@ -97,9 +98,30 @@ def test_symlinks_are_created_and_removed_without_overwriting(tmp_path: Path) ->
 
     assert kvorum("aliases", str(tmp_path)).returncode == 0
     shown = subprocess.run([tmp_path / "qm", "start", "--help"], capture_output=True, text=True, timeout=60, check=True)
-    assert "kvorum vm start" in shown.stdout
+    assert "USAGE: qm start <vmid>" in shown.stdout
     assert kvorum("aliases", "--remove", str(tmp_path)).returncode == 0
     assert list(tmp_path.iterdir()) == []
     (tmp_path / "qm").touch()
     refused = kvorum("aliases", str(tmp_path))
     assert (refused.returncode, len(list(tmp_path.iterdir()))) == (4, 1)
+
+
+def test_system_links_are_made_and_removed_without_touching_other_files(tmp_path: Path) -> None:
+    def aliases(*words):
+        return CliRunner().invoke(root, ["aliases", "--system", "--root", str(tmp_path), *words])
+
+    def links():
+        return {str(path.relative_to(tmp_path)) for path in tmp_path.rglob("*") if path.is_symlink()}
+
+    (tmp_path / "etc/pve").mkdir(parents=True)
+    assert "etc/pve already exists" in str(aliases().exception) and not links()
+    assert aliases("--remove").exit_code == 0
+    (tmp_path / "etc/pve").rmdir()
+    assert aliases().exit_code == aliases().exit_code == 0
+    assert links() >= {"etc/pve", "usr/sbin/qm", "usr/sbin/pvesm", "usr/bin/pvesh", "usr/bin/pveversion"}
+    assert len(links()) == 12 and (tmp_path / "etc/pve").readlink() == Path("/etc/kvorum")
+    (tmp_path / "usr/sbin/qm").unlink()
+    (tmp_path / "usr/sbin/qm").symlink_to("/opt/their-qm")
+    assert "usr/sbin/qm already exists" in str(aliases().exception)
+    assert aliases("--remove").exit_code == 0
+    assert links() == {"usr/sbin/qm"}

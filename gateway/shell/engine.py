@@ -1,0 +1,174 @@
+"""Running a shell command: find its verb, parse the options, call the operation and print the result."""
+
+import os
+from collections.abc import Iterable, Sequence
+from contextlib import closing
+
+import rich_click as click
+
+from gateway.errors import ApiError
+from gateway.parameters import MISSING, check
+from gateway.shell import formats, inputs
+from gateway.shell.native import native_arguments, released_arguments, run_native
+from gateway.shell.parser import REST, HelpRequested, Syntax, UsageError, find_verb, next_words, parse
+from gateway.shell.table import PROGRAMS
+from gateway.shell.usage import help_text, synopsis
+from gateway.shell.verb import Missing, Native, Parameters, Verb
+from kvorum.cli.session import Session
+from kvorum.errors import KvorumError, Unsupported
+
+FAILURE = 255
+# Perl exits with errno, which is ENOENT after a failed read of a guest's config.
+NO_SUCH_GUEST = 2
+NO_HANDLER = 1
+
+_HELP_WORDS = ("help", "-h", "--help")
+
+
+def run(session: Session, program: str, words: Sequence[str]) -> int:
+    """Run a command line and return its exit code."""
+    try:
+        return _run_pvesh(session, words) if program == "pvesh" else _run_program(session, program, words)
+    except ApiError as error:
+        status = f"{error.status} " if error.status == 400 else ""
+        _print([status + error.text.strip(), *(f"{name}: {why}" for name, why in error.errors.items())], err=True)
+        return NO_SUCH_GUEST if error.text.startswith("Configuration file ") else FAILURE
+    except KvorumError as error:
+        _print(filter(None, (error.message, error.remedy)), err=True)
+    except UnicodeError:
+        _print(["the input is not valid UTF-8"], err=True)
+    except BrokenPipeError:
+        raise
+    except OSError as error:
+        _print([f"{error.filename}: {error.strerror}" if error.filename else str(error)], err=True)
+    return FAILURE
+
+
+def _run_program(session: Session, program: str, words: Sequence[str]) -> int:
+    verbs, aliases = PROGRAMS[program].verbs, PROGRAMS[program].aliases
+    wants_help = bool(words) and words[0] in _HELP_WORDS
+    name, rest = find_verb(words[wants_help:], verbs, aliases)
+    command = f"{program} {name}".rstrip()
+    verb = verbs.get(name)
+    if isinstance(verb, Missing):
+        raise Unsupported(f"'{command}' is not available: {verb.reason}")
+    if verb is not None:
+        return _run_verb(session, command, verb, ["--help"] if wants_help else rest, words)
+    wants_help |= bool(rest) and rest[0] in _HELP_WORDS
+    if not wants_help:
+        problem = f"unknown command '{command} {rest[0]}'" if rest else f"incomplete command '{command}'"
+        _print([f"ERROR: {problem}"], err=True)
+    lines = [f"USAGE: {command} <COMMAND> [ARGS] [OPTIONS]", ""]
+    for key, one in sorted(verbs.items()):
+        if key.startswith(f"{name} ".lstrip()) and not isinstance(one, Missing):
+            lines.append(f"       {synopsis(f'{program} {key}', syntax_of(one))}")
+    _print([*lines, "", f"See '{program} help <COMMAND>' for the options."], err=not wants_help)
+    return 0 if wants_help else FAILURE
+
+
+def _run_pvesh(session: Session, words: Sequence[str]) -> int:
+    from gateway.shell import pvesh
+
+    # Every call reaches the right node through the agent, so `--noproxy` changes nothing.
+    words = [word for word in words if word != "--noproxy"]
+    if words[:1] == ["--nooutput"]:
+        words = [*words[1:], "--quiet"]
+    name, rest = find_verb(words, pvesh.VERBS, {})
+    path, rest = pvesh.split_path(rest)
+    if not name or not path:
+        wants_help = any(word in _HELP_WORDS for word in words)
+        _print([f"USAGE: pvesh <{' | '.join(next_words('', pvesh.VERBS))}> <api_path> [OPTIONS]"], err=not wants_help)
+        return 0 if wants_help else FAILURE
+    try:
+        if name != "usage":
+            return _run_verb(session, f"pvesh {name} {path}", pvesh.verb_for(name, path), rest, words)
+        for one, verb in pvesh.verbs_at(path).items():
+            _print(help_text(f"pvesh {one} {path}", _summary(verb), syntax_of(verb)))
+    except pvesh.NoHandlerError as error:
+        _print([error.text], err=True)
+        return NO_HANDLER
+    return 0
+
+
+def _run_verb(session: Session, command: str, verb: Verb | Native, rest: Sequence[str], words: Sequence[str]) -> int:
+    program, syntax = command.partition(" ")[0], syntax_of(verb)
+    # `--output` is a prefix of `--output-format`, but selects the JSON of Kvorum's own commands.
+    has_output = not syntax.ends_with_command and any(word.partition("=")[0] in ("-o", "--output") for word in rest)
+    if has_output and (arguments := released_arguments(program, words, ("o", "output"))):
+        run_native(arguments)
+        return 0
+    try:
+        given = _parameters(rest, syntax, reads_inputs=program != "pvesh")
+    except HelpRequested:
+        _print(help_text(command, _summary(verb), syntax))
+        return 0
+    except UsageError as error:
+        if MISSING not in error.errors.values() and (arguments := released_arguments(program, words, error.errors)):
+            run_native(arguments)
+            return 0
+        problems = (f"{name}: {why}" for name, why in error.errors.items())
+        _print([f"400 {error}", *problems, synopsis(command, syntax)], err=True)
+        return FAILURE
+    if isinstance(verb, Native):
+        run_native(native_arguments(verb, given))
+    else:
+        _call(session, verb, given)
+    return 0
+
+
+def syntax_of(verb: Verb | Native) -> Syntax:
+    """Return what a verb accepts. The operations are loaded only if it needs one, since that takes time."""
+    arguments = verb.arguments.split()
+    if isinstance(verb, Native):
+        return Syntax(verb.parameters, arguments, ends_with_command=verb.arguments.endswith(REST))
+    from gateway.shell.api import operations
+
+    operation = operations()[verb.route]
+    # `wait` is of no use, since tasks are followed to their end.
+    implied = {"wait", *verb.fixed, *({"node"} & set(operation.path_parameters) - set(arguments))}
+    inherited = {name: one for name, one in operation.parameters.items() if verb.inherits and name not in implied}
+    return Syntax(
+        {**(formats.OPTIONS if verb.is_formatted else {}), **inherited, **verb.options}, arguments, inputs.BARE
+    )
+
+
+def _summary(verb: Verb | Native) -> str:
+    if isinstance(verb, Native) or verb.summary:
+        return verb.summary
+    from gateway.shell.api import operations
+
+    return operations()[verb.route].summary
+
+
+def _parameters(words: Sequence[str], syntax: Syntax, *, reads_inputs: bool) -> Parameters:
+    """Parse and validate a verb's words. Raises UsageError or HelpRequested."""
+    values = parse(words, syntax if reads_inputs else Syntax(syntax.parameters, syntax.arguments))
+    if reads_inputs:
+        values = inputs.resolve_inputs(values, syntax.parameters)
+    try:
+        return check(values, syntax.parameters)  # type: ignore[arg-type]  # list[str] is not a list[Raw]
+    except ApiError as error:
+        raise UsageError(error.text, error.errors) from None
+
+
+def _call(session: Session, verb: Verb, given: Parameters) -> None:
+    from gateway.shell.api import Api, operations
+
+    operation = operations()[verb.route]
+    with closing(Api(session)) as api:
+        if verb.is_formatted:
+            names = formats.OPTIONS.keys() & given.keys() - operation.parameters.keys()
+            api.output = {name: given.pop(name) for name in names}
+            api.log_to = "stdout" if formats.is_text(api.output) else "stderr"
+        given |= verb.fixed
+        result = verb.run(api, verb, given) if verb.run else api.call(verb.route, given)
+    if verb.is_formatted:
+        # Python replaces the C locale with a UTF-8 one, so the choice of borders follows the environment instead.
+        is_utf8 = "utf" in (os.environ.get("LC_ALL") or os.environ.get("LANG", "")).lower()
+        _print(formats.format_result(result, api.output, path=operation.path, is_utf8=is_utf8))
+    elif verb.show:
+        _print(verb.show(result))
+
+
+def _print(lines: Iterable[str], *, err: bool = False) -> None:
+    click.echo("".join(f"{line}\n" for line in lines), nl=False, err=err)

@@ -1,0 +1,194 @@
+"""The verbs of `qm` and `pct` that take more than one call, or adjust their parameters."""
+
+import re
+import sys
+import time
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import rich_click as click
+
+from gateway.shell.verb import Parameters, Verb
+from kvorum.cli.guests.common import print_notices
+from kvorum.config.guest import CONTAINER_VOLUME_KEY, UNUSED_KEY, VM_DISK_KEY
+from kvorum.config.options.storage import DIRECTORIES, STORAGE_SCHEMAS, Content
+from kvorum.config.sizes import parse_size, render_size
+from kvorum.errors import AlreadyExists, InvalidInput, NotFound, Refused, TaskFailed
+
+if TYPE_CHECKING:
+    from gateway.shell.api import Api
+
+VM, CT = "/nodes/{node}/qemu/{vmid}", "/nodes/{node}/lxc/{vmid}"
+STDIN_MAX_BYTES = 2**20
+IMPORT_ATTEMPTS = 10
+POLL_S = 0.25
+
+
+def status(api: "Api", verb: Verb, given: Parameters) -> Any:
+    is_verbose = given.pop("verbose", False)
+    found = api.call(verb.route, given)
+    return found if is_verbose else {"status": found.get("qmpstatus") or found["status"]}
+
+
+def create_container(api: "Api", verb: Verb, given: Parameters) -> Any:
+    if given.get("restore"):
+        return api.call(verb.route, given)
+    if given.get("ostemplate", "").startswith("/"):
+        given["ostemplate"] = _template_id(api, Path(given["ostemplate"]))
+    return api.call(verb.route, {"storage": "local", **given})
+
+
+def _template_id(api: "Api", file: Path) -> str:
+    for row in api.call("GET /storage"):
+        if "path" in row and file.parent.resolve() == Path(row["path"], DIRECTORIES[Content.vztmpl]).resolve():
+            return f"{row['storage']}:{Content.vztmpl}/{file.name}"
+    remedy = "upload it with 'kvorum volume upload', or copy it to /var/lib/vz/template/cache"
+    raise InvalidInput(f"{file} is not in the template directory of a storage", remedy=remedy)
+
+
+def update(api: "Api", verb: Verb, given: Parameters) -> None:
+    """Change a guest's settings, and report those that are pending or have a warning."""
+    changes = {key: value for key, value in given.items() if key not in ("vmid", "digest", "skiplock")}
+    if not changes:
+        raise InvalidInput("no options specified")
+    if verb.route.endswith(f"{VM}/config"):
+        shown = {key: int(value) if isinstance(value, bool) else value for key, value in changes.items()}
+        shown |= {"cipassword": "<hidden>"} if "cipassword" in shown else {}
+        click.echo(f"update VM {given['vmid']}: {' '.join(f'-{key} {shown[key]}' for key in sorted(shown))}")
+    api.call(verb.route, given)
+    print_notices(api.session.client.guests.get(given["vmid"]))
+
+
+def resize(api: "Api", verb: Verb, given: Parameters) -> Any:
+    """Grow a disk. A size without a unit is in bytes, unless it is too small for that: Kvorum 0.2 took it as GiB."""
+    if re.fullmatch(r"\+?[0-9]{1,4}(\.[0-9]+)?", given["size"]):
+        given["size"] += "G"
+    return api.call(verb.route, given)
+
+
+def import_disk(api: "Api", verb: Verb, given: Parameters) -> list[str]:
+    """Copy an image to a new volume, and add that to the VM as an unused disk or as `target-disk`."""
+    vmid, storage, source = given["vmid"], given["storage"], given["source"]
+    if Path(source).exists():
+        # The agent has another working directory.
+        source = str(Path(source).absolute())
+    elif ":" not in source.partition("/")[0]:
+        raise NotFound(f"{source}: non-existent or non-regular file")
+    if "," in source:
+        raise InvalidInput(f"cannot import {source}: its path contains a comma", remedy="rename or move the file")
+    target = "" if UNUSED_KEY.fullmatch(given.get("target-disk", "")) else given.get("target-disk", "")
+    value = f"{storage}:0,import-from={source},format={_import_format(api, storage, given.get('format', ''))}"
+    click.echo(f"importing disk '{given['source']}' to VM {vmid} ...")
+    config = api.call(f"GET {VM}/config", {"vmid": vmid})
+    for attempts_left in reversed(range(IMPORT_ATTEMPTS)):
+        key, digest = target or next(_free_unused_keys(config)), config["digest"]
+        if key in config:
+            raise AlreadyExists(f"VM {vmid} already has {key}", remedy="choose another --target-disk")
+        try:
+            api.call(verb.route, {"vmid": vmid, key: value, "digest": digest})
+            break
+        except TaskFailed:
+            # A concurrent import may have taken the key.
+            config = api.call(f"GET {VM}/config", {"vmid": vmid})
+            if config["digest"] == digest or not attempts_left:
+                raise
+    imported = api.call(f"GET {VM}/config", {"vmid": vmid})[key]
+    return [f"{key}: successfully imported disk '{imported if target else imported.partition(',')[0]}'"]
+
+
+def _import_format(api: "Api", storage: str, wanted: str) -> str:
+    """Choose the format as Proxmox VE does, because scripts predict the volume's name from it."""
+    found = api.call("GET /storage/{storage}", {"storage": storage})
+    schema = STORAGE_SCHEMAS.get(found["type"])
+    if schema and "format" in schema.options:
+        return wanted or str(found.get("format", "raw")).replace("subvol", "raw")
+    usable = "qcow2" if found.get("snapshot-as-volume-chain") and wanted != "raw" else "raw"
+    if wanted not in ("", usable):
+        click.echo(f"storage '{storage}' cannot hold the format {wanted}; using {usable}", err=True)
+    return usable
+
+
+def _free_unused_keys(config: Mapping[str, Any]) -> Iterator[str]:
+    yield from (key for number in range(256) if (key := f"unused{number}") not in config)
+    raise Refused("the guest has 256 unused volumes", remedy="delete some of them first")
+
+
+def rescan(api: "Api", verb: Verb, given: Parameters) -> None:
+    """Add each guest's unreferenced volumes as unused disks, and correct the disk sizes of stopped guests."""
+    guest_path = verb.route.split()[1].removesuffix("/config")
+    guests = (
+        [given["vmid"]]
+        if "vmid" in given
+        else sorted(row["vmid"] for row in api.call(f"GET {guest_path.removesuffix('/{vmid}')}"))
+    )
+    # Read the configs first, so that their digests reveal a task that attaches one of the volumes meanwhile.
+    configs = {vmid: api.call(f"GET {guest_path}/config", {"vmid": vmid}) for vmid in guests}
+    content = "images" if guest_path == VM else "rootdir"
+    sizes: dict[str, int] = {}
+    orphans: list[Any] = []
+    for row in api.call("GET /nodes/{node}/storage", {"content": content, "enabled": True}):
+        where = {"storage": row["storage"]}
+        sizes |= {one["volid"]: one["size"] for one in api.call("GET /nodes/{node}/storage/{storage}/content", where)}
+        orphans += api.call("GET /nodes/{node}/storage/{storage}/orphans", where)
+    # Volumes in the trash are not listed as content.
+    orphans = [one for one in orphans if one["volid"] in sizes and not re.search("-state-|cloudinit", one["volid"])]
+    for vmid, config in configs.items():
+        own = [one["volid"] for one in orphans if one["vmid"] == vmid]
+        changes = {key: volid for volid, key in zip(sorted(own), _free_unused_keys(config), strict=False)}
+        resized = dict(_with_true_sizes(config, sizes))
+        if resized and api.call(f"GET {guest_path}/status/current", {"vmid": vmid})["status"] != "stopped":
+            click.echo(f"guest {vmid} is not stopped: keeping the recorded size of {', '.join(resized)}", err=True)
+            resized = {}
+        changes |= resized
+        for key, value in changes.items():
+            click.echo(f"guest {vmid}: {'would set' if given.get('dryrun') else 'set'} {key} to {value}")
+        if changes and not given.get("dryrun"):
+            api.call(verb.route, {"vmid": vmid, "digest": config["digest"], **changes})
+
+
+def _with_true_sizes(config: Mapping[str, Any], sizes: Mapping[str, int]) -> Iterator[tuple[str, str]]:
+    for key, value in config.items():
+        if (VM_DISK_KEY.fullmatch(key) or CONTAINER_VOLUME_KEY.fullmatch(key)) and "media=cdrom" not in value:
+            volid, *options = value.split(",")
+            recorded = [parse_size(one.removeprefix("size=")) for one in options if one.startswith("size=")]
+            if sizes.get(volid) and recorded != [sizes[volid]]:
+                others = (one for one in options if not one.startswith("size="))
+                yield key, ",".join([volid, *others, f"size={render_size(sizes[volid])}"])
+
+
+def agent_exec(api: "Api", verb: Verb, given: Parameters) -> Any:
+    """Start a program through the guest agent. Return its status, or its PID if it does not exit in time."""
+    guest, request = {"vmid": given["vmid"]}, {"command": given["command"]}
+    if given.get("pass-stdin"):
+        data = sys.stdin.buffer.read(STDIN_MAX_BYTES + 1)
+        if len(data) > STDIN_MAX_BYTES:
+            raise InvalidInput("standard input is larger than 1 MiB")
+        request["input-data"] = data.decode()
+    started = api.call(verb.route, guest | request)
+    if not given["synchronous"]:
+        return started
+    deadline = time.monotonic() + given["timeout"]
+    while not given["timeout"] or time.monotonic() < deadline:
+        if (found := api.call(f"GET {VM}/agent/exec-status", guest | started))["exited"]:
+            return found
+        time.sleep(POLL_S)
+    click.echo("timeout reached, returning pid", err=True)
+    return started
+
+
+def serial_port(given: Parameters) -> Parameters:
+    return {"vmid": given["vmid"], "port": given.get("iface", "serial0").removeprefix("serial")}
+
+
+def without_environment(given: Parameters) -> Parameters:
+    if given.pop("keep-env", False):
+        remedy = "set the variables in the command: env NAME=VALUE PROGRAM"
+        raise InvalidInput("the caller's environment cannot be passed into a container", remedy=remedy)
+    return given
+
+
+def back_up(api: "Api", verb: Verb, given: Parameters) -> None:
+    if given.get("quiet"):
+        api.log_to = ""
+    api.call(verb.route, given)

@@ -1,0 +1,231 @@
+"""Proxmox VE's commands: the table of verbs, the requests that they send and what they print."""
+
+import asyncio
+import json
+import re
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from gateway.shell import engine, formats, layouts, native
+from gateway.shell.api import operations
+from gateway.shell.parser import REST
+from gateway.shell.table import PROGRAMS
+from gateway.shell.verb import Missing, Native, Verb
+from kvorum.cli.main import root
+from kvorum.cli.session import Session
+from kvorum.cli.setup import aliases
+from kvorum.client.endpoint import Endpoint
+from kvorum.errors import NotFound
+from kvorum.v1 import cluster_pb2, guest_pb2, task_pb2
+
+from support.gateway_agent import TOKEN, UPID, FakeAgent
+
+ROOT = Path(__file__).parents[3]
+VERBS = {f"{program} {name}".strip(): verb for program, one in PROGRAMS.items() for name, verb in one.verbs.items()}
+
+
+def invoke(line, *, stdin=""):
+    words = ["--connect", "unix:/nonexistent", "api", "pve", "--", *shlex.split(line)]
+    return CliRunner().invoke(root, words, input=stdin, catch_exceptions=False)
+
+
+@pytest.fixture
+def delegated(monkeypatch):
+    """The `kvorum` commands that were run."""
+    lines = []
+    monkeypatch.setattr(engine, "run_native", lambda arguments: lines.append(" ".join(arguments)))
+    return lines
+
+
+@pytest.fixture
+async def agent(tmp_path, monkeypatch):
+    fake = FakeAgent()
+    endpoint = Endpoint(name="", target=f"unix:{tmp_path / 's'}", metadata=(("authorization", f"PVEAPIToken={TOKEN}"),))
+    monkeypatch.setattr(Session, "endpoint", lambda _: endpoint)
+    fake.replies["ListNodes"] = cluster_pb2.ListNodesResponse(nodes=[cluster_pb2.Node(name="nodes/n1", local=True)])
+    async with fake.serving(tmp_path / "s"):
+        fake.run = lambda line, **more: asyncio.to_thread(invoke, line, **more)
+        yield fake
+
+
+def test_every_program_has_a_link():
+    assert {*PROGRAMS, "pvesh"} == aliases.PROGRAMS
+
+
+def test_every_verb_maps_onto_an_operation_and_names_its_parameters():
+    for name, verb in VERBS.items():
+        if isinstance(verb, Verb):
+            operation, syntax = operations()[verb.route], engine.syntax_of(verb)
+            assert {one.removesuffix(REST) for one in syntax.arguments} <= syntax.parameters.keys(), name
+            assert verb.fixed.keys() <= operation.parameters.keys(), name
+            assert verb.run or (verb.inherits and not verb.options), name
+    for program in PROGRAMS.values():
+        assert set(program.aliases.values()) <= program.verbs.keys()
+
+
+def test_every_route_that_a_step_names_exists():
+    sources = "".join(path.read_text() for path in (ROOT / "gateway/shell").glob("*steps.py"))
+    routes = re.findall(r'call\(\s*f?"([A-Z]+ [^"]+)"', sources.replace("{VM}", "/nodes/{node}/qemu/{vmid}"))
+    routes = {route.replace("{guest_path}", "/nodes/{node}/lxc/{vmid}") for route in routes if "(" not in route}
+    assert len(routes) > 10 and routes <= operations().keys()
+
+
+@pytest.mark.parametrize("name", [name for name, verb in VERBS.items() if isinstance(verb, Native)])
+def test_every_native_verb_gives_its_command_valid_arguments(name, monkeypatch):
+    verb, parsed = VERBS[name], []
+
+    def parse_only(arguments):
+        with native.find_command(arguments).make_context(name, arguments[2:]) as context:
+            parsed.append(context.params)
+
+    monkeypatch.setattr(engine, "run_native", parse_only)
+    samples = {"file": __file__, "iface": "serial1", "keep-env": "0", "full": "1"}
+    arguments = verb.arguments.replace(REST, "").split()
+    options = [f"--{key}={samples.get(key, '100')}" for key in verb.parameters if key not in arguments]
+    assert invoke(shlex.join([*name.split(), *options, *(samples.get(key, "100") for key in arguments)])).exit_code == 0
+    assert len(parsed) == 1
+
+
+def test_the_manual_explains_every_missing_verb():
+    manual = (ROOT / "docs/operating/proxmox-commands.md").read_text().partition("## Missing verbs")[2]
+    for name, verb in VERBS.items():
+        program, _, words = name.partition(" ")
+        if isinstance(verb, Missing):
+            assert re.search(rf"(?m)^\| `{program}[^|]*[` ]{words}`", manual), name
+
+
+@pytest.mark.parametrize(
+    ("line", "command"),
+    [
+        ("pct exec 101 ip a s dev eth0", "ct exec -- 101 ip a s dev eth0"),
+        ("pct exec 101 -- curl -o x --help", "ct exec -- 101 curl -o x --help"),
+        ("qm wait 100 -timeout 5", "vm pve-wait --timeout=5 -- 100"),
+        ("ha-manager migrate vm:100 n2", "ha migrate -- vm:100 n2"),
+        ("pvecm create home --link0 address=10.0.0.1", "cluster init --address=10.0.0.1 -- home"),
+        # Lines that only Kvorum 0.2 accepts.
+        ("qm start --no-wait 100 -o json", "vm start 100 --no-wait --output json"),
+        ("qm stop 100 -o json", "vm stop 100 --output json"),
+        ("qm destroy --purge 100", "vm delete 100 --yes --purge"),
+        ("qm set 100 memory=512", "vm set 100 memory=512 --pve"),
+        ("qm create 100 --memory 512 --node n2", "vm create --id 100 --node n2 memory=512"),
+        ("pveum user list --output json", "user list --output json"),
+        ("pveum user add a@pve --first-name A", "user create a@pve --first-name A"),
+        ("pvesh get /cluster/resources type=vm", "api get /cluster/resources type=vm"),
+        ("ha-manager add vm:100 --max-restart 2 --priority 3", "ha add vm:100 --max-restart 2 --priority 3"),
+        ("pvecm add n1 secret --witness", "cluster join n1 secret --witness"),
+    ],
+)
+def test_lines_that_run_a_kvorum_command(line, command, delegated):
+    assert (invoke(line).exit_code, delegated) == (0, [command])
+
+
+@pytest.mark.parametrize(
+    ("line", "code", "message"),
+    [
+        ("qm", 255, "incomplete command"),
+        ("qm frobnicate", 255, "unknown command 'qm frobnicate'"),
+        ("qm monitor 100", 255, "'qm monitor' is not available: libvirt"),
+        ("qm start", 255, "400 not enough arguments\nqm start <vmid> [OPTIONS]"),
+        ("qm set 100 --colour red", 255, "colour: unknown option"),
+        ("qm set 100 --cores many", 255, "400 Parameter verification failed.\ncores: type check"),
+        # An empty shell variable must not become the value 1.
+        ("qm set 100 --memory", 255, "memory: this option requires a value"),
+        ("qm set 100 --name --cores 2", 255, "name: the value seems to be missing"),
+        ("qm set 100 --sshkeys /nonexistent", 255, "/nonexistent: No such file"),
+        ("qm unlink 100", 255, "idlist: property is missing"),
+        ("pveum acl modify / --users a@pve --roles PVEAdmin --delete 1", 255, "delete: unknown option"),
+        ("pveum passwd a@pve", 255, "standard input has no password"),
+        ("pct exec 101 --keep-env 1 -- env", 255, "env NAME=VALUE"),
+        ("pveam remove local:100/vm-100-disk-0.raw", 255, "not a container template"),
+        ("pvesh get /nothing", 1, "No 'get' handler defined for '/nothing'"),
+        ("pvesh get /version --output-format xml", 255, "enumeration"),
+    ],
+)
+def test_errors_go_to_standard_error_with_the_exit_code_of_proxmox_ve(line, code, message, delegated):
+    found = invoke(line)
+    assert (found.exit_code, found.stdout, delegated) == (code, "", [])
+    assert message in found.stderr
+
+
+@pytest.mark.parametrize(
+    "line",
+    ["qm --help", "qm help disk import", "qm disk import --help", "pveum user -h", "vzdump help", "pvesh usage /pools"],
+)
+def test_help_needs_no_agent(line):
+    found = invoke(line)
+    assert found.exit_code == 0 and found.stdout.startswith(f"USAGE: {line.split()[0]} ")
+
+
+def test_pvesh_and_pveversion_print_what_scripts_parse():
+    assert re.match(r"pve-manager/9\.2\.0/kvorum-\S+ \(running kernel: ", invoke("pveversion").stdout)
+    assert json.loads(invoke("pvesh get --output-format json /version").stdout)["release"] == "9.2"
+    assert '\n   "release" : "9.2",\n' in invoke("pvesh get version --output json-pretty").stdout
+    assert invoke("pvesh get /version --output-format=yaml").stdout.startswith("---\nrelease: '9.2'\n")
+    assert "release 9.2\n" in invoke("pvesh get /version --noborder --noheader").stdout
+    assert "\nDr-c-        users\n---c-        vncticket\n" in invoke("pvesh ls /access").stdout
+
+
+def test_tables_have_the_borders_columns_and_units_of_proxmox_ve():
+    rows = [{"node": "n2", "status": "a\nb", "maxmem": 2**31}, {"node": "n1", "status": "online", "uptime": 3661}]
+    assert formats.format_result(rows, {}, path="/nodes") == [
+        "┌──────┬────────┬──────────┬──────────┐",
+        "│ node │ status │   maxmem │   uptime │",
+        "╞══════╪════════╪══════════╪══════════╡",
+        "│ n1   │ online │          │ 1h 1m 1s │",
+        "├──────┼────────┼──────────┼──────────┤",
+        "│ n2   │ a      │ 2.00 GiB │          │",
+        "│      │ b      │          │          │",
+        "└──────┴────────┴──────────┴──────────┘",
+    ]
+
+
+def test_storage_status_has_the_state_in_column_3_and_free_kib_in_column_6():
+    rows = [
+        {"storage": "off", "type": "nfs", "enabled": 0, "active": 0},
+        {"storage": "local", "type": "dir", "enabled": 1, "active": 1, "total": 4096, "used": 1024, "avail": 2048},
+    ]
+    assert [line.split() for line in layouts.storage_status(rows)][1:] == [
+        ["local", "dir", "active", "4", "1", "2", "25.00%"],
+        ["off", "nfs", "disabled", "0", "0", "0", "N/A"],
+    ]
+
+
+def test_the_operations_load_without_the_http_server():
+    """Importing aiohttp would add a third to each command's run time."""
+    code = "import sys, gateway.shell.engine, gateway.shell.api; sys.exit('aiohttp' in sys.modules)"
+    subprocess.run([sys.executable, "-c", code], check=True)
+
+
+async def test_a_guest_is_found_on_its_node_and_a_failed_task_exits_255(agent):
+    agent.replies["GetGuest"] = guest_pb2.GetGuestResponse(guest=guest_pb2.Guest(vmid=100, node="nodes/n2"))
+    agent.replies["StartGuest"] = guest_pb2.StartGuestResponse(task=UPID)
+    failed = task_pb2.Task(upid=UPID, state=task_pb2.TASK_STATE_FAILED, error="no memory", end_time={"seconds": 1})
+    agent.replies["StreamTaskLog"] = [
+        *(task_pb2.StreamTaskLogResponse(line=1, text=line) for line in ("go", "WARNING: w", "TASK ERROR: no memory")),
+        task_pb2.StreamTaskLogResponse(task=failed),
+    ]
+    found = await agent.run("qm start 100")
+    assert agent.requests("StartGuest")[0].name == "nodes/n2/vms/100"
+    assert (found.exit_code, found.stdout) == (255, "go\n") and re.match("WARNING: w\n.*no memory", found.stderr)
+    agent.replies["GetGuest"] = NotFound("guest 100 does not exist")
+    found = await agent.run("qm status 100")
+    assert (found.exit_code, found.stderr) == (2, "Configuration file 'nodes/n1/qemu-server/100.conf' does not exist\n")
+
+
+async def test_passwords_and_key_files_reach_the_agent_but_not_the_output(agent, tmp_path):
+    (tmp_path / "keys").write_text("ssh-ed25519 AAAA+/= me\n")
+    found = await agent.run(f"qm set 100 --sshkey {tmp_path / 'keys'} --cipassword -onboot", stdin="s3cret\ns3cret\n")
+    config = agent.requests("UpdateGuest")[0].config
+    assert dict(config) == {"sshkeys": "ssh-ed25519%20AAAA%2B%2F%3D%20me%0A", "cipassword": "s3cret", "onboot": "1"}
+    assert found.stdout.startswith("update VM 100: -cipassword <hidden> -onboot 1 ") and "s3cret" not in found.output
+
+
+@pytest.mark.parametrize(("size", "size_bytes"), [("+2", 2**31), ("+512M", 2**29), ("1073741824", 2**30)])
+async def test_a_size_without_a_unit_is_bytes_unless_it_can_only_mean_gib(agent, size, size_bytes):
+    await agent.run(f"qm resize 100 scsi0 {size}")
+    assert agent.requests("ResizeDisk")[0].size_bytes == size_bytes
