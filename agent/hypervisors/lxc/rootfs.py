@@ -102,12 +102,18 @@ def _capacity(image: Path, staging: Path) -> int:
 
 
 def _set_up(tree: RootTree, vmid: Vmid, config: GuestConfig, login: RootLogin) -> str:
-    ostype = config.get("ostype") or detect_ostype(tree.read("etc/os-release") or tree.read("usr/lib/os-release"))
+    ostype = config.get("ostype") or _detect(tree)
     # The first start repeats this and reports the warnings.
     configure(tree, vmid, config.set("ostype", ostype))
     reset_identity(tree)
     set_login(tree, login)
     return ostype
+
+
+def _detect(tree: RootTree) -> str:
+    release = tree.read("etc/os-release") or tree.read("usr/lib/os-release")
+    # NixOS creates its /etc at the first boot.
+    return "nixos" if not release and tree.exists("nix/store") else detect_ostype(release)
 
 
 def init_program(root: Path) -> str:

@@ -8,11 +8,14 @@ from agent.hypervisors.lxc.network import NicConfig
 BEGIN, END = "# --- BEGIN KVORUM ---", "# --- END KVORUM ---"
 HEADER = "# Written by Kvorum at each start. Change the container's settings instead."
 
-_BLOCK = re.compile(r"^# --- BEGIN (KVORUM|PVE) ---\n(?:(?!# --- ).*\n)*# --- END \1 ---\n?", re.MULTILINE)
+BLOCK = re.compile(r"^# --- BEGIN (KVORUM|PVE) ---\n(?:(?!# --- ).*\n)*# --- END \1 ---\n?", re.MULTILINE)
 _STANZAS = ("iface", "auto", "allow-auto", "allow-hotplug", "mapping", "source", "source-directory", "rename")
 # Values of ID and ID_LIKE in os-release(5), and the ostype of each.
 _OSTYPES = {
     **{name: name for name in ("debian", "devuan", "ubuntu", "alpine", "fedora", "centos", "busybox")},
+    **{name: name for name in ("gentoo", "nixos", "opensuse")},
+    **dict.fromkeys(("opensuse-leap", "opensuse-tumbleweed", "suse", "sles"), "opensuse"),
+    "openEuler": "openeuler",
     "rhel": "centos",
     "arch": "archlinux",
 }
@@ -29,7 +32,7 @@ def hosts(old: str, name: str, nics: Sequence[NicConfig]) -> str:
     """Return /etc/hosts with the container's own entry replaced and all other entries kept."""
     names = list(dict.fromkeys([name, name.partition(".")[0]]))
     address = next((nic.ipv4.partition("/")[0] for nic in nics if nic.ipv4), "127.0.1.1")
-    kept = [line for line in _BLOCK.sub("", old).splitlines() if line.split()[1:] not in (names, ["LXC_NAME"])]
+    kept = [line for line in BLOCK.sub("", old).splitlines() if line.split()[1:] not in (names, ["LXC_NAME"])]
     if not any("localhost" in line.split() for line in kept):
         kept = ["127.0.0.1\tlocalhost", "::1\tlocalhost ip6-localhost ip6-loopback", *kept]
     return _text([*kept, BEGIN, f"{address}\t{' '.join(names)}", END])
@@ -100,12 +103,14 @@ def _ifupdown_stanzas(nic: NicConfig) -> dict[str, list[str]]:
     return stanzas
 
 
-def networkd(nic: NicConfig) -> str:
-    """Return a systemd.network(5) file."""
+def networkd(nic: NicConfig, resolv_conf_text: str = "") -> str:
+    """Return a systemd.network(5) file, which also has the servers and domains of a resolv.conf if one is given."""
     dhcp = ("no", "ipv4", "ipv6", "yes")[nic.uses_dhcp + 2 * (nic.ipv6_method == "dhcp")]
     lines = [HEADER, "[Match]", f"Name={nic.name}", "[Network]", f"DHCP={dhcp}"]
     lines.append(f"IPv6AcceptRA={'yes' if nic.ipv6_method else 'no'}")
     lines += [f"Address={address}" for address in (nic.ipv4, nic.ipv6) if address]
+    for key, _, value in (line.partition(" ") for line in resolv_conf_text.splitlines()):
+        lines.append(f"{'DNS' if key == 'nameserver' else 'Domains'}={value}")
     for gateway in filter(None, (nic.gateway4, nic.gateway6)):
         lines += ["[Route]", f"Gateway={gateway}", "GatewayOnLink=yes"]
     # The default identifier comes from the machine ID, which a restored copy shares with its original.
@@ -130,6 +135,12 @@ def inittab(old: str, terminals: int) -> str:
     """Return a BusyBox inittab with a getty on exactly the terminals that exist."""
     kept = [line for line in old.splitlines() if not re.match(r"tty[0-9]+::respawn:\S*getty ", line)]
     return _text([*kept, *(f"tty{n}::respawn:/sbin/getty 38400 tty{n}" for n in range(1, terminals + 1))])
+
+
+def sysv_inittab(old: str, terminals: int) -> str:
+    """Return a sysvinit inittab with a getty on exactly the terminals that exist."""
+    kept = [line for line in old.splitlines() if not re.match(r"[^#].*getty\b.*\btty[0-9]+\b", line)]
+    return _text([*kept, *(f"c{n}:12345:respawn:/sbin/agetty 38400 tty{n} linux" for n in range(1, terminals + 1))])
 
 
 def shadow(old: str, password_hash: str, *, day: int) -> str:

@@ -1,7 +1,7 @@
 """Applies a container's settings to its files, at creation and before each start."""
 
 import contextlib
-from collections.abc import Mapping
+import shlex
 from pathlib import Path
 
 from agent.hypervisors.lxc.identity import hostname, nameservers, terminal_count
@@ -10,13 +10,15 @@ from kvorum.config.guest import GuestConfig
 from kvorum.errors import KvorumError, NotFound, Unsupported
 from kvorum.ids import Vmid
 
-from . import render
+from . import network, render
+from .network import PREFIX, UNITS, unit_file
 from .tree import RootTree
 
-_UNITS = "etc/systemd/system"
-_PREFIX = "05-kvorum-"
 # These need privileges that no container has, and would show as failed.
 _HOST_ONLY_UNITS = ("sys-kernel-config.mount", "sys-kernel-debug.mount", "systemd-journald-audit.socket")
+# openSUSE's first boot would wait for answers on the console, and openEuler cannot mount its message queues.
+_MASKED_UNITS = {"opensuse": ("systemd-firstboot.service",), "openeuler": ("dev-mqueue.mount",)}
+_INITTABS = {"alpine": render.inittab, "gentoo": render.sysv_inittab}
 # The stock unit waits for /dev/pts/N, but liblxc provides /dev/ttyN.
 _GETTY = f"""{render.HEADER}
 [Unit]
@@ -49,18 +51,25 @@ def configure(tree: RootTree, vmid: Vmid, config: GuestConfig) -> list[str]:
 def _hostname(tree: RootTree, vmid: Vmid, config: GuestConfig) -> None:
     name = hostname(vmid, config)
     tree.write("etc/hostname", f"{name.partition('.')[0]}\n")
+    if config.get("ostype") == "gentoo" and tree.exists("etc/conf.d/hostname"):
+        tree.write("etc/conf.d/hostname", f"hostname={shlex.quote(name.partition('.')[0])}\n")
     tree.write("etc/hosts", render.hosts(tree.read("etc/hosts"), name, interfaces(vmid, config)))
 
 
-def _dns(tree: RootTree, vmid: Vmid, config: GuestConfig) -> None:
+def _resolv_conf(vmid: Vmid, config: GuestConfig) -> str:
+    """Return the container's resolv.conf, or an empty string if DHCP provides it or there is no name server."""
     servers, search = nameservers(config), config.get("searchdomain", "")
     if not servers and not search and any(nic.uses_dhcp for nic in interfaces(vmid, config)):
-        return
-    if text := render.resolv_conf(servers, search, _host_resolv_conf()):
+        return ""
+    return render.resolv_conf(servers, search, _host_resolv_conf())
+
+
+def _dns(tree: RootTree, vmid: Vmid, config: GuestConfig) -> None:
+    if text := _resolv_conf(vmid, config):
         tree.write("etc/resolv.conf", text)
         if tree.exists("usr/sbin/NetworkManager"):
-            tree.write(f"etc/NetworkManager/conf.d/{_PREFIX}dns.conf", f"{render.HEADER}\n[main]\ndns=none\n")
-    elif search:
+            tree.write(f"etc/NetworkManager/conf.d/{PREFIX}dns.conf", f"{render.HEADER}\n[main]\ndns=none\n")
+    elif config.get("searchdomain"):
         raise NotFound("the node has no name server that the container can reach; set 'nameserver'")
 
 
@@ -78,6 +87,8 @@ def _timezone(tree: RootTree, _vmid: Vmid, config: GuestConfig) -> None:
         zone = str(Path("/etc/localtime").resolve()).partition("/zoneinfo/")[2] or "UTC"
     if not zone:
         return
+    if config.get("ostype") == "nixos":
+        raise Unsupported("NixOS manages /etc/localtime; set time.timeZone in its configuration")
     if not tree.exists(f"usr/share/zoneinfo/{zone}"):
         raise NotFound(f"the container has no time zone {zone!r}; check the name, or install tzdata in it")
     tree.symlink("etc/localtime", f"/usr/share/zoneinfo/{zone}")
@@ -88,40 +99,20 @@ def _timezone(tree: RootTree, _vmid: Vmid, config: GuestConfig) -> None:
 def _network(tree: RootTree, vmid: Vmid, config: GuestConfig) -> None:
     """Configure the network service that the container has. NICs without addresses are left to its administrator."""
     nics = [nic for nic in interfaces(vmid, config) if nic.ipv4 or nic.ipv6 or nic.uses_dhcp or nic.ipv6_method]
-    has_networkd = tree.exists("lib/systemd/systemd-networkd")
-    is_debian_like = config.get("ostype") in ("debian", "devuan", "ubuntu", "alpine")
-    if is_debian_like and (tree.exists("sbin/ifup") or not has_networkd):
-        tree.write("etc/network/interfaces", render.ifupdown(tree.read("etc/network/interfaces"), nics))
-    elif tree.exists("usr/sbin/NetworkManager"):
-        files = {f"{nic.name}.nmconnection": render.network_manager(nic) for nic in nics}
-        _replace_files(tree, "etc/NetworkManager/system-connections", files, mode=0o600)
-    elif has_networkd:
-        files = {f"{nic.name}.network": render.networkd(nic) for nic in nics}
-        _replace_files(tree, "etc/systemd/network", files, mode=0o644)
-        if nics:
-            unit = "systemd-networkd.service"
-            tree.symlink(f"{_UNITS}/multi-user.target.wants/{unit}", f"/lib/systemd/system/{unit}")
-    elif any(nic.uses_dhcp or nic.ipv6_method == "dhcp" for nic in nics):
-        raise Unsupported("DHCP needs ifupdown, systemd-networkd or NetworkManager in the container")
-
-
-def _replace_files(tree: RootTree, directory: str, files: Mapping[str, str], *, mode: int) -> None:
-    """Write generated files to a directory and delete those of NICs that no longer exist."""
-    for name in tree.names(directory):
-        if name.startswith(_PREFIX) and not name.endswith(".d") and name.removeprefix(_PREFIX) not in files:
-            tree.remove(f"{directory}/{name}")
-    for name, text in files.items():
-        tree.write(f"{directory}/{_PREFIX}{name}", text, mode=mode)
+    network.configure(tree, config.get("ostype", ""), nics, _resolv_conf(vmid, config))
 
 
 def _terminals(tree: RootTree, _vmid: Vmid, config: GuestConfig) -> None:
-    count = terminal_count(config)
-    if tree.exists("lib/systemd/systemd"):
-        tree.write(f"{_UNITS}/container-getty@.service.d/kvorum.conf", _GETTY)
+    count, ostype = terminal_count(config), config.get("ostype", "")
+    if ostype == "nixos":
+        # Its units are in the read-only store, and its LXC module starts the gettys.
+        return
+    if tree.exists("lib/systemd/systemd") or tree.exists("usr/lib/systemd/systemd"):
+        tree.write(f"{UNITS}/container-getty@.service.d/kvorum.conf", _GETTY)
         for number in range(1, count + 1):
-            link = f"{_UNITS}/getty.target.wants/container-getty@{number}.service"
-            tree.symlink(link, "/lib/systemd/system/container-getty@.service")
-        for unit in _HOST_ONLY_UNITS:
-            tree.symlink(f"{_UNITS}/{unit}", "/dev/null")
-    elif config.get("ostype") == "alpine" and tree.exists("etc/inittab"):
-        tree.write("etc/inittab", render.inittab(tree.read("etc/inittab"), count))
+            link = f"{UNITS}/getty.target.wants/container-getty@{number}.service"
+            tree.symlink(link, unit_file(tree, "container-getty@.service"))
+        for unit in (*_HOST_ONLY_UNITS, *_MASKED_UNITS.get(ostype, ())):
+            tree.symlink(f"{UNITS}/{unit}", "/dev/null")
+    elif ostype in _INITTABS and tree.exists("etc/inittab"):
+        tree.write("etc/inittab", _INITTABS[ostype](tree.read("etc/inittab"), count))

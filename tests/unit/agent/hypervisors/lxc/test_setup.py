@@ -70,6 +70,27 @@ def test_interfaces_keep_what_the_user_added(parts):
             "etc/NetworkManager/system-connections/05-kvorum-eth0.nmconnection",
             "address1=10.0.0.5/24,10.0.0.1",
         ),
+        ('ID="opensuse-leap"', "usr/sbin/wicked", "etc/sysconfig/network/ifcfg-eth1", "BOOTPROTO=dhcp4"),
+        (
+            'ID="opensuse-slowroll"\nID_LIKE="opensuse suse"',
+            "usr/lib/systemd/systemd-networkd",
+            "etc/systemd/network/05-kvorum-eth1.network",
+            "DHCP=ipv4",
+        ),
+        (
+            'ID="openEuler"',
+            "usr/sbin/NetworkManager",
+            "etc/NetworkManager/system-connections/05-kvorum-eth1.nmconnection",
+            "method=auto",
+        ),
+        (
+            'ID="openEuler"',
+            "etc/rc.d/init.d/network",
+            "etc/sysconfig/network-scripts/route-eth0",
+            "default via 10.0.0.1 dev eth0",
+        ),
+        ("ID='gentoo'", "etc/init.d/net.lo", "etc/conf.d/net", 'config_eth1="dhcp"'),
+        ("ID=nixos", "nix/store/a", "etc/systemd/network/05-kvorum-eth0.network", "DNS=10.0.0.54"),
         ("ID=alpine", "etc/inittab", "etc/inittab", "tty2::respawn:/sbin/getty 38400 tty2"),
     ],
 )
@@ -77,6 +98,62 @@ def test_each_distribution_gets_its_own_files(tree, release, program, path, line
     tree.write(program, "")
     assert configure(tree, 101, CONFIG.set("ostype", render.detect_ostype(release))) == []
     assert line in tree.read(path).splitlines()
+
+
+FAR = CONFIG.set("net0", "name=eth0,bridge=vmbr0,ip=10.0.0.5/32,gw=192.0.2.1,ip6=2001:db8::5/64,gw6=fe80::1")
+
+
+def variables(tree, path, *names):
+    """Return shell variables as a network service reads them."""
+    script = '. "$0"; printf "%s|" ' + " ".join(f'"${name}"' for name in names)
+    return subprocess.run(["sh", "-c", script, tree.root / path], capture_output=True, text=True, check=True).stdout
+
+
+def test_wicked_keeps_the_users_options_and_routes(tree):
+    tree.write("usr/sbin/wicked", "")
+    tree.write("etc/sysconfig/network/ifcfg-eth0", "BOOTPROTO='dhcp'\nIPADDR=10.9.9.9/8\nZONE=public")
+    routes = "etc/sysconfig/network/ifroute-eth0"
+    tree.write(routes, "# --- BEGIN PVE ---\ndefault 10.9.9.1 0.0.0.0 eth0\n# --- END PVE ---\n10.8.0.0/16 - - eth0\n")
+    for config in (FAR, FAR.without("net1")):
+        assert configure(tree, 101, config.set("ostype", "opensuse")) == []
+        found = variables(
+            tree, "etc/sysconfig/network/ifcfg-eth0", "BOOTPROTO", "IPADDR", "IPADDR_1", "IPADDR_2", "ZONE"
+        )
+        assert found == "static||10.0.0.5/32|2001:db8::5/64|public|"
+        assert [line for line in tree.read(routes).splitlines() if line[0] != "#"] == [
+            "10.8.0.0/16 - - eth0",
+            "192.0.2.1/32 - - eth0",
+            "default 192.0.2.1 - eth0",
+            "default fe80::1 - eth0",
+        ]
+    assert tree.names("etc/sysconfig/network") == ["ifcfg-eth0", "ifroute-eth0"]
+
+
+def test_gentoo_starts_exactly_its_nics_and_terminals(tree):
+    tree.write("etc/init.d/net.lo", "")
+    tree.write("etc/conf.d/hostname", 'hostname="LXC_NAME"\n')
+    tree.write("etc/conf.d/net", 'config_eth0="dhcp"\nroutes_eth0="10.8.0.0/16"\n')
+    tree.write("etc/inittab", "id:3:initdefault:\nc6:2345:respawn:/sbin/agetty 38400 tty6 linux\n")
+    config = FAR.set("ostype", "gentoo")
+    (warning,) = configure(tree, 101, config.set("net1", "name=lan-1,bridge=vmbr0,ip6=dhcp"))
+    assert "DHCPv6 on lan-1" in warning and variables(tree, "etc/conf.d/net", "config_lan_1") == "null|"
+    assert configure(tree, 101, config.without("net1")) == []
+    assert variables(tree, "etc/conf.d/net", "config_eth0", "routes_eth0", "config_lan_1") == (
+        "10.0.0.5/32\n2001:db8::5/64|10.8.0.0/16\n192.0.2.1/32\ndefault via 192.0.2.1\n-6 default via fe80::1||"
+    )
+    assert tree.names("etc/runlevels/default") == ["net.eth0"]
+    assert variables(tree, "etc/conf.d/hostname", "hostname") == "web|"
+    assert [line.split(":")[0] for line in tree.read("etc/inittab").splitlines()] == ["id", "c1", "c2"]
+
+
+def test_the_nix_store_is_never_written(tree):
+    for name in ("hosts", "hostname", "resolv.conf", "systemd/system/a"):
+        tree.write(f"nix/store/etc/{name}", "")
+        tree.symlink(f"etc/{name.removesuffix('/a')}", f"/nix/store/etc/{name.removesuffix('/a')}")
+    tree.write("lib/systemd/systemd", "")
+    (warning,) = configure(tree, 101, CONFIG.set("ostype", "nixos").set("timezone", "UTC"))
+    assert "time.timeZone" in warning
+    assert [path.read_text() for path in (tree.root / "nix").rglob("*") if not path.is_dir()] == [""] * 4
 
 
 def test_an_ignored_file_is_kept_and_a_failure_is_a_warning(tree):
