@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property, partial
+from pathlib import Path
 
 from agent.background import uninterrupted
 from agent.guests.context import OperationContext
@@ -22,6 +23,7 @@ from kvorum.ids import Vmid, Volid
 from . import archives, cluster_config, prune, restore_test
 from .defaults import Defaults
 from .dump import GuestBackup, PoweredOffError
+from .guest_log import GuestLog
 from .report import Notify, Report
 from .results import Status
 from .scratch import workspace
@@ -76,22 +78,26 @@ class BackupRun:
         try:
             await self._attempt("job", self._run_locked([*report.pending]))
         except BaseException as error:
-            is_cancelled = isinstance(error, asyncio.CancelledError)
-            report.errors.append("the task was cancelled" if is_cancelled else f"unexpected error: {error}")
+            report.errors.append(_describe(error))
             raise
         finally:
             await uninterrupted(lambda: report.finish(notify_success=self.options["mailnotification"] == "always"))
         if report.errors:
+            self.handle.log("INFO: Backup job finished with errors")
             raise TaskFailed("; ".join(report.errors))
+        self.handle.log("INFO: Backup job finished successfully")
 
-    async def _attempt(self, subject: str, work: Awaitable[None]) -> str:
+    async def _attempt(self, subject: str, work: Awaitable[None], log: GuestLog | None = None) -> str:
         """Run a part of the task, and return its error or an empty string."""
         try:
             await work
         except KvorumError as error:
-            text = error.message + (f" ({error.remedy})" if error.remedy else "")
+            text = _describe(error)
             self.report.errors.append(f"{subject}: {text}")
-            self.handle.log(f"ERROR: {subject}: {text}")
+            if log is not None and not log.has_succeeded:
+                log.fail(text)
+            else:
+                self.handle.log(f"ERROR: {subject}: {text}")
             return text
         return ""
 
@@ -115,7 +121,8 @@ class BackupRun:
             if self.options.flag("cluster-config"):
                 await self._attempt("cluster configuration", self._back_up_config())
             for vmid in vmids:
-                if error := await self._attempt(f"guest {vmid}", self._back_up_or_follow(vmid)):
+                log = GuestLog(self.handle, vmid)
+                if error := await self._attempt(f"guest {vmid}", self._back_up_or_follow(vmid, log), log):
                     await self.report.record_guest(vmid, Status.failed, error)
             await self._hook("job-end")
         except BaseException:
@@ -124,10 +131,10 @@ class BackupRun:
         finally:
             lock.release()
 
-    async def _back_up_or_follow(self, vmid: Vmid) -> None:
+    async def _back_up_or_follow(self, vmid: Vmid, log: GuestLog) -> None:
         host = self.context.host
         try:
-            await self._back_up(await host.own(vmid))
+            await self._back_up(await host.own(vmid), log)
             await self.report.record_guest(vmid, Status.ok)
         except Refused:
             if (node := (await host.inventory.find_current(vmid)).node) == host.node():
@@ -137,10 +144,10 @@ class BackupRun:
             self.handle.log(f"guest {vmid} has moved to {node}, which backs it up in task {upid}")
             self.report.pending.remove(vmid)
 
-    async def _back_up(self, file: GuestFile) -> None:
+    async def _back_up(self, file: GuestFile, log: GuestLog) -> None:
         host, options, kind = self.context.host, self.options, archives.TYPES[file.kind]
-        first_line = len(await self.context.log_of(self.handle.upid)) if options["script"] else 0
-        self.handle.log(f"starting backup of guest {file.vmid} ({kind}, mode {options['mode']})")
+        first_line = len(await self.context.log_of(self.handle.upid))
+        log.start(kind, file.display_name, options["mode"])
         storages = await host.storages()
         volid = await archives.new_volid(storages, options, f"{kind}-{file.vmid}")
         env = {"VMTYPE": kind, "HOSTNAME": file.display_name, "TARGET": _path(storages, volid) or volid}
@@ -149,7 +156,10 @@ class BackupRun:
         async def write() -> None:
             async with workspace(self.handle, options["tmpdir"]) as space:
                 notes = self._notes(file.display_name, str(file.vmid))
+                log.creating(env["TARGET"])
                 await GuestBackup(host, storages, space, file, options, hook).write(volid, notes)
+            with suppress(KvorumError):
+                log.written(await storages.size(volid))
 
         try:
             await hook("backup-start")
@@ -165,21 +175,31 @@ class BackupRun:
                 await restore_test.run_test(host, self.handle, file.vmid, volid, options)
             await self._finish(storages, volid)
             await hook("backup-end")
-        except BaseException:
+            log.finish()
+        except BaseException as error:
+            log.fail(_describe(error))
             await self._abort_hook(hook("backup-abort"))
             raise
         finally:
-            if options["script"]:
-                await self._abort_hook(self._log_hook(hook, env, volid, first_line))
+            await self._abort_hook(self._store_log(log, first_line, volid, hook, env))
 
-    async def _log_hook(
-        self, hook: Callable[..., Awaitable[None]], env: Mapping[str, str], volid: Volid, first_line: int
+    async def _store_log(
+        self, log: GuestLog, first_line: int, volid: Volid, hook: Callable[..., Awaitable[None]], env: Mapping[str, str]
     ) -> None:
-        """Run the phase `log-end` with a temporary file that holds the guest's part of the task log."""
-        lines = (await self.context.log_of(self.handle.upid))[first_line:]
+        """Write the guest's part of the task log beside a new archive file, and run the phase `log-end` with it."""
+        has_file = volid in self.report.written and env["TARGET"].startswith("/")
+        if not has_file and not self.options["script"]:
+            return
+        text = log.file_text((await self.context.log_of(self.handle.upid))[first_line:])
         async with workspace(self.handle, self.options["tmpdir"]) as space:
             path = space.private / f"{volid.rpartition('/')[2].partition('.')[0]}.log"
-            path.write_text("".join(f"{line}\n" for line in lines))
+            try:
+                path.write_text(text)
+                if has_file:
+                    await archives.write_file(space, beside := Path(env["TARGET"]).with_name(path.name), [path])
+                    path = beside
+            except (KvorumError, OSError) as error:
+                self.handle.warn(f"cannot store the backup's log: {error}")
             await hook("log-end", env={**env, "LOGFILE": str(path)})
 
     async def _back_up_config(self) -> None:
@@ -233,6 +253,12 @@ class BackupRun:
             raise TaskFailed(f"the hook script failed in {phase}: {error.message}") from error
         if output := (done.stdout + done.stderr).decode(errors="replace").strip():
             self.handle.log(output)
+
+
+def _describe(error: BaseException) -> str:
+    if isinstance(error, KvorumError):
+        return error.message + (f" ({error.remedy})" if error.remedy else "")
+    return "the task was cancelled" if isinstance(error, asyncio.CancelledError) else f"unexpected error: {error}"
 
 
 def _path(storages: Storages, volid: Volid) -> str:
