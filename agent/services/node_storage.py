@@ -14,6 +14,7 @@ from agent.storage import host_disks
 from agent.storage.disk_setup import plan_setup
 from agent.storage.host_pools import list_pools
 from agent.storage.scan import scan
+from agent.storage.zpool_status import read_status
 from kvorum.errors import KvorumError
 from kvorum.v1 import node_storage_pb2 as pb
 from kvorum.v1 import node_storage_pb2_grpc as rpc
@@ -58,6 +59,11 @@ class NodeStorageService(NodeRpcService, rpc.NodeStorageServiceServicer):
     @on_node
     async def ListHostPools(self, request: pb.ListHostPoolsRequest, context: Any) -> pb.ListHostPoolsResponse:
         return pb.ListHostPoolsResponse(pools=[pb.HostPool(**asdict(pool)) for pool in await list_pools(request.type)])
+
+    @on_node
+    async def GetZfsPool(self, request: pb.GetZfsPoolRequest, context: Any) -> pb.GetZfsPoolResponse:
+        fields, devices = await read_status(request.name)
+        return pb.GetZfsPoolResponse(fields=fields, devices=[pb.ZfsDevice(**asdict(device)) for device in devices])
 
     @on_node
     async def GetSmartReport(self, request: pb.GetSmartReportRequest, context: Any) -> pb.GetSmartReportResponse:

@@ -5,6 +5,7 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 
 from agent.access.caller import current_caller
@@ -187,19 +188,30 @@ class VolumeService(volume_pb2_grpc.VolumeServiceServicer):
         if node := self._forwarding.elsewhere(request.file.node):
             answer: pb.FetchVolumeResponse = await self._forwarding.call(node, Stub, "FetchVolume", request)
             return answer
-        spec, url = _upload_spec(request.file), url_download.check_url(request.url)
+        return pb.FetchVolumeResponse(task=await self._fetch(request))
+
+    @idempotent
+    async def FetchCompressedVolume(self, request: pb.FetchCompressedVolumeRequest, context: Any) -> Any:
+        if node := self._forwarding.elsewhere(request.file.node):
+            return await self._forwarding.call(node, Stub, "FetchCompressedVolume", request)
+        if not request.compression:
+            raise InvalidInput("no compression specified", field="compression")
+        return pb.FetchCompressedVolumeResponse(task=await self._fetch(request, request.compression))
+
+    async def _fetch(
+        self, request: pb.FetchVolumeRequest | pb.FetchCompressedVolumeRequest, compression: str = ""
+    ) -> str:
+        spec, url = _upload_spec(request.file, compression=compression), url_download.check_url(request.url)
         await upload.check_destination(await self._runtime.storages(), spec)
 
         async def work(handle: TaskHandle) -> None:
             handle.log(f"fetch {url_download.without_secrets(url)}")
             async with url_download.fetching(url, is_verified=not request.insecure) as (found, pieces):
-                known = _upload_spec(request.file, size_bytes=found.size_bytes)
+                known = replace(spec, size_bytes=found.size_bytes or spec.size_bytes)
                 await upload.receive_file(await self._runtime.storages(), handle, known, pieces)
 
-        return pb.FetchVolumeResponse(
-            task=self._tasks.start(
-                "download", spec.file_name, task_user(), work, idempotency_key=current_idempotency_key()
-            )
+        return self._tasks.start(
+            "download", spec.file_name, task_user(), work, idempotency_key=current_idempotency_key()
         )
 
     async def GetUrlMetadata(self, request: pb.GetUrlMetadataRequest, context: Any) -> pb.GetUrlMetadataResponse:
@@ -224,7 +236,7 @@ class VolumeService(volume_pb2_grpc.VolumeServiceServicer):
             self._tasks.cancel(upid)
 
 
-def _upload_spec(file: pb.VolumeFile, *, size_bytes: int = 0) -> UploadSpec:
+def _upload_spec(file: pb.VolumeFile, *, compression: str = "") -> UploadSpec:
     return make_upload_spec(
         storage=file.storage,
         content=file.content,
@@ -232,7 +244,8 @@ def _upload_spec(file: pb.VolumeFile, *, size_bytes: int = 0) -> UploadSpec:
         is_replacing=file.overwrite,
         algorithm=file.checksum_algorithm,
         checksum=file.checksum,
-        size_bytes=size_bytes or file.size_bytes,
+        size_bytes=file.size_bytes,
+        compression=compression,
     )
 
 

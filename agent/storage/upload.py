@@ -9,13 +9,15 @@ from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from agent.host.pipeline import Stage, run_pipeline
 from agent.storage import images
 from agent.storage.naming import FILE_CONTENT, Content, file_name_of
 from agent.tasks import TaskHandle, UndoStep
 from kvorum.config.sizes import MIB
-from kvorum.errors import AlreadyExists, InvalidInput, NotFound, QuotaExceeded, Refused
+from kvorum.errors import AlreadyExists, CommandFailed, InvalidInput, NotFound, QuotaExceeded, Refused
 from kvorum.ids import Volid, parse_storage_id
 
+from .driver import StagedUpload
 from .manager import Storages
 from .staged_file import ALGORITHMS, discard_staged
 
@@ -23,13 +25,22 @@ DISCARD_INCOMING = "discard-incoming"
 # Fraction of the free space that one file may use, leaving headroom for guests on the same storage.
 FREE_SPACE_FRACTION = 0.95
 _PROGRESS_INTERVAL_BYTES = 64 * MIB
+# zstd limits its memory to 128 MiB by itself.
+DECOMPRESSORS = {
+    "gz": ("pigz", "-dc"),
+    "zst": ("zstd", "-dc"),
+    "lzo": ("lzop", "-dc"),
+    "bz2": ("bzip2", "-dc"),
+    "xz": ("xz", "-dc", "--memlimit=256MiB"),
+}
 
 
 @dataclass(frozen=True, slots=True)
 class UploadSpec:
     """A request to store a file.
 
-    `size_bytes` is an upper bound, or 0 if unknown. `checksum` is in lower case, or empty to skip verification.
+    `size_bytes` is an upper bound, or 0 if unknown. `checksum` is in lower case, or empty to skip verification. Both
+    apply to the data as it arrives, before `compression` is undone.
     """
 
     storage: str
@@ -39,6 +50,7 @@ class UploadSpec:
     algorithm: str = ""
     checksum: str = ""
     size_bytes: int = 0
+    compression: str = ""
 
 
 def make_upload_spec(
@@ -50,6 +62,7 @@ def make_upload_spec(
     algorithm: str = "",
     checksum: str = "",
     size_bytes: int = 0,
+    compression: str = "",
 ) -> UploadSpec:
     """Validate the parameters and build an upload spec. Raises InvalidInput naming the invalid field."""
     parse_storage_id(storage)
@@ -70,7 +83,13 @@ def make_upload_spec(
         )
     if checksum and not re.fullmatch("[0-9a-fA-F]{32,128}", checksum):
         raise InvalidInput("the checksum must be 32 to 128 hexadecimal digits", field="checksum")
-    return UploadSpec(storage, content, file_name_of(file_name), is_replacing, algorithm, checksum.lower(), size_bytes)
+    if compression and compression not in DECOMPRESSORS:
+        raise InvalidInput(
+            f"unknown compression {compression[:20]!r}", field="compression", remedy=f"use {', '.join(DECOMPRESSORS)}"
+        )
+    return UploadSpec(
+        storage, content, file_name_of(file_name), is_replacing, algorithm, checksum.lower(), size_bytes, compression
+    )
 
 
 async def check_destination(storages: Storages, spec: UploadSpec) -> int:
@@ -118,6 +137,8 @@ async def receive_file(storages: Storages, handle: TaskHandle, spec: UploadSpec,
             f"checksum mismatch: {spec.algorithm} is {incoming.checksum()}, expected {spec.checksum}",
             remedy="check the file and the checksum, then try again",
         )
+    if spec.compression:
+        incoming = await _decompress(storages, handle, spec, incoming, limit - incoming.size_bytes)
     if spec.content == Content.imported:
         await images.require_self_contained(incoming.path, spec.file_name)
     await incoming.sync()
@@ -130,6 +151,34 @@ async def receive_file(storages: Storages, handle: TaskHandle, spec: UploadSpec,
         raise
     handle.log(f"created {volid}")
     return volid
+
+
+async def _decompress(
+    storages: Storages, handle: TaskHandle, spec: UploadSpec, packed: StagedUpload, limit: int
+) -> StagedUpload:
+    """Replace a staged file with its decompressed content of at most `limit` bytes."""
+    volid, plain = await storages.receive(spec.storage, spec.content, spec.file_name)
+    handle.undo(plain.discard, UndoStep(kind=DISCARD_INCOMING, arguments={"path": str(plain.path)}))
+    handle.progress(-1.0, f"decompress {volid}")
+
+    async def write(data: bytes) -> None:
+        if plain.size_bytes + len(data) > limit:
+            raise QuotaExceeded(
+                f"storage '{spec.storage}' has no space for the decompressed {volid}", remedy="free some space on it"
+            )
+        await plain.write(data)
+
+    try:
+        await run_pipeline([packed.path, Stage(DECOMPRESSORS[spec.compression])], on_output=write)
+    except CommandFailed as error:
+        raise Refused(
+            f"cannot decompress the file as {spec.compression}: {error.message}", remedy="check the compression option"
+        ) from error
+    if not plain.size_bytes:
+        raise Refused("the decompressed file is empty", remedy="check the URL")
+    await packed.discard()
+    handle.log(f"decompressed to {plain.size_bytes} bytes")
+    return plain
 
 
 async def discard(arguments: Mapping[str, str]) -> None:

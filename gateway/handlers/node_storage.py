@@ -129,6 +129,21 @@ def _thin_row(pool: pb.HostPool) -> Value:
     }
 
 
+def _zfs_detail(pool: pb.GetZfsPoolResponse) -> Value:
+    fields = {key: value for key, value in sorted(pool.fields.items()) if key != "pool"}
+    children = [*map(_zfs_device, pool.devices)]
+    return {"state": "", "errors": "", **fields, "name": pool.fields.get("pool", ""), "leaf": 0, "children": children}
+
+
+def _zfs_device(device: pb.ZfsDevice) -> Value:
+    row: dict[str, Value] = {"name": device.name, "msg": device.message, "leaf": int(not device.children)}
+    if device.state:
+        row["state"] = device.state
+    if device.HasField("read"):
+        row |= {"read": device.read, "write": device.write, "cksum": device.checksum}
+    return row | ({"children": [*map(_zfs_device, device.children)]} if device.children else {})
+
+
 def _zfs_row(pool: pb.HostPool) -> Value:
     figures: dict[str, Value] = {"alloc": pool.used_bytes, "frag": pool.fragmentation_percent}
     return {**_space(pool.name, pool), **figures, "dedup": pool.dedup_ratio, "health": pool.health}
@@ -213,6 +228,22 @@ OPERATIONS = (
         },
         result=many(_DISK),
         place=HandlingNode.named,
+    ),
+    rpc_operation(
+        "GET",
+        "/nodes/{node}/disks/zfs/{name}",
+        "NodeStorageService/GetZfsPool",
+        "Get a ZFS pool's state and devices",
+        parameters={"name": text("Name of the pool", max_length=255)},
+        result=record(
+            {
+                **dict.fromkeys(("name", "state", "errors"), text()),
+                **dict.fromkeys(("status", "action", "scan"), text(optional=True)),
+                "children": many(record({"name": text(), "msg": text(), "leaf": flag()}, is_open=True)),
+            },
+            is_open=True,
+        ),
+        respond=_zfs_detail,
     ),
     rpc_operation(
         "GET",

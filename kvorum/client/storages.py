@@ -50,6 +50,12 @@ class StorageApi:
         """List a node's pools of one kind (lvm, lvmthin, zfs or directory), or of all."""
         return list(self._call(self._node.ListHostPools, node_pb.ListHostPoolsRequest(node=node, type=kind)).pools)
 
+    def zfs_pool(self, name: str, *, node: str = "") -> node_pb.GetZfsPoolResponse:
+        """Return a ZFS pool's state and devices."""
+        request = node_pb.GetZfsPoolRequest(node=node, name=name)
+        response: node_pb.GetZfsPoolResponse = self._call(self._node.GetZfsPool, request)
+        return response
+
     def initialize(
         self, name: str, kind: str, devices: Sequence[str], options: Mapping[str, str] | None = None, *, node: str = ""
     ) -> str:

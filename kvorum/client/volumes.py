@@ -5,6 +5,8 @@ from typing import TYPE_CHECKING, BinaryIO
 
 from kvorum.ids import node_resource
 from kvorum.v1 import volume_pb2 as pb
+from kvorum.v1.volume_copy_pb2 import CopyVolumeRequest
+from kvorum.v1.volume_copy_pb2_grpc import VolumeCopyServiceStub
 from kvorum.v1.volume_pb2_grpc import VolumeServiceStub
 
 if TYPE_CHECKING:
@@ -22,6 +24,7 @@ class VolumeApi:
         self._call = connection.call
         self._stream = connection.stream
         self._stub = VolumeServiceStub(connection.channel)
+        self._copies = VolumeCopyServiceStub(connection.channel)
 
     def list(self, storage: str, *, node: str = "", content: str = "", vmid: int = 0) -> list[pb.Volume]:
         request = pb.ListVolumesRequest(node=_node(node), storage=storage, content=content, vmid=vmid)
@@ -40,6 +43,11 @@ class VolumeApi:
             self._stub.DeleteVolume, request, idempotency_key=idempotency_key
         )
         return response.task
+
+    def copy(self, volid: str, target: str, *, node: str = "", target_node: str = "", idempotency_key: str = "") -> str:
+        """Copy a guest volume to the new volume ID `target`. Return the task's UPID."""
+        request = CopyVolumeRequest(node=_node(node), volid=volid, target=target, target_node=_node(target_node))
+        return str(self._call(self._copies.CopyVolume, request, idempotency_key=idempotency_key).task)
 
     def upload(
         self, source: BinaryIO, file: pb.VolumeFile, *, node: str = "", told: Callable[[int], None] = lambda sent: None
@@ -65,10 +73,20 @@ class VolumeApi:
         return self._stream(self._stub.DownloadVolume, request, timeout_s=FILE_S)
 
     def fetch(
-        self, url: str, file: pb.VolumeFile, *, node: str = "", insecure: bool = False, idempotency_key: str = ""
+        self,
+        url: str,
+        file: pb.VolumeFile,
+        *,
+        node: str = "",
+        insecure: bool = False,
+        idempotency_key: str = "",
+        compression: str = "",
     ) -> str:
-        """Start a task in which the node downloads a URL. Return its UPID."""
+        """Start a task in which the node downloads a URL, and undoes its `compression`, such as zst. Return its UPID."""
         file.node = _node(node)
+        if compression:
+            packed = pb.FetchCompressedVolumeRequest(file=file, url=url, insecure=insecure, compression=compression)
+            return str(self._call(self._stub.FetchCompressedVolume, packed, idempotency_key=idempotency_key).task)
         request = pb.FetchVolumeRequest(file=file, url=url, insecure=insecure)
         response: pb.FetchVolumeResponse = self._call(self._stub.FetchVolume, request, idempotency_key=idempotency_key)
         return response.task

@@ -1,10 +1,13 @@
 """The `kvorum storage` subcommands that inspect and prepare a node's disks and servers."""
 
+from collections.abc import Iterable, Iterator
+from typing import Any
+
 import rich_click as click
 
 from kvorum.cli import live_names
 from kvorum.cli.arguments import parse_settings, wait_option
-from kvorum.cli.output import output_option, print_json, print_table
+from kvorum.cli.output import output_option, print_fields, print_json, print_table
 from kvorum.cli.progress import finish
 from kvorum.cli.session import Session
 from kvorum.config.sizes import GIB
@@ -85,6 +88,35 @@ def pools(session: Session, node: str, output: str) -> None:
     print_table(rows, columns=("name", "type", "on", "health", "size gib", "used gib"))
 
 
+@click.command()
+@click.argument("name")
+@node_option
+@output_option
+@click.pass_obj
+def zpool(session: Session, name: str, node: str, output: str) -> None:
+    """Show the state and devices of a ZFS pool.
+
+    \b
+    Example:
+      kvorum storage zpool tank --node n2
+    """
+    found = session.client.storages.zfs_pool(name, node=node)
+    if output == "json":
+        print_json(found)
+        return
+    headings = ("pool", "state", "status", "action", "scan", "errors")
+    print_fields({key: found.fields[key] for key in headings if key in found.fields})
+    print_table(list(_device_rows(found.devices)), columns=("device", "state", "errors", "note"))
+
+
+def _device_rows(devices: Iterable[Any], depth: int = 0) -> Iterator[dict[str, str]]:
+    for one in devices:
+        counts = f"read {one.read}, write {one.write}, checksum {one.checksum}"
+        errors = counts if one.read or one.write or one.checksum else ""
+        yield {"device": "  " * depth + one.name, "state": one.state, "errors": errors, "note": one.message}
+        yield from _device_rows(one.children, depth + 1)
+
+
 @click.command("init-disk")
 @click.argument("name")
 @click.argument("devices", nargs=-1, required=True)
@@ -139,4 +171,4 @@ def orphans(session: Session, name: str, node: str, output: str) -> None:
         )
 
 
-COMMANDS = (scan, disks, pools, init_disk, orphans)
+COMMANDS = (scan, disks, pools, zpool, init_disk, orphans)

@@ -99,6 +99,9 @@ def list_volumes(session: Session, storage: str, content: str, vmid: int, node: 
 @click.option("--overwrite", is_flag=True, help="Overwrite an existing volume.")
 @click.option("--checksum", default="", metavar="ALGORITHM:HEX", help="Expected checksum, such as sha256:12ab...")
 @click.option("--insecure", is_flag=True, help="Skip TLS certificate verification for a URL.")
+@click.option(
+    "--compression", type=click.Choice(("gz", "zst", "xz", "bz2", "lzo")), help="Decompress the file of a URL."
+)
 @node_option
 @wait_option
 @output_option
@@ -112,6 +115,7 @@ def upload(
     overwrite: bool,
     checksum: str,
     insecure: bool,
+    compression: str | None,
     node: str,
     wait: bool,
     output: str,
@@ -126,11 +130,15 @@ def upload(
     from kvorum.v1 import volume_pb2 as pb
 
     is_url = source.startswith(("http://", "https://"))
-    name = name or source.partition("?")[0].rpartition("/")[2]
+    if compression and not is_url:
+        raise InvalidInput(
+            "--compression applies only to a URL", field="--compression", remedy="decompress the file first"
+        )
+    name = name or source.partition("?")[0].rpartition("/")[2].removesuffix(f".{compression}" if compression else "")
     file = pb.VolumeFile(storage=storage, content=content or _content_of(name), file_name=name, overwrite=overwrite)
     file.checksum_algorithm, _, file.checksum = checksum.partition(":")
     if is_url:
-        upid = session.client.volumes.fetch(source, file, node=node, insecure=insecure)
+        upid = session.client.volumes.fetch(source, file, node=node, insecure=insecure, compression=compression or "")
         finish(session, upid, wait=wait, output=output)
         return
     path = Path(source)
@@ -148,6 +156,25 @@ def upload(
         print_json({"volid": volid})
     else:
         click.echo(volid)
+
+
+@volume.command()
+@click.argument("volid")
+@click.argument("target")
+@click.option("--target-node", default="", shell_complete=live_names.nodes, help="Node of the copy. Default: --node.")
+@node_option
+@wait_option
+@output_option
+@click.pass_obj
+def copy(session: Session, volid: str, target: str, target_node: str, node: str, wait: bool, output: str) -> None:
+    """Copy a guest volume to the new volume TARGET. A VM may be running.
+
+    \b
+    Example:
+      kvorum volume copy local:100/vm-100-disk-0.qcow2 shared:101/vm-101-data.raw
+    """
+    upid = session.client.volumes.copy(volid, target, node=node, target_node=target_node)
+    finish(session, upid, wait=wait, output=output)
 
 
 @volume.command()

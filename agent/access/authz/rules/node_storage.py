@@ -22,6 +22,7 @@ RULES = service(
     ListStorageSources=users(MANAGES_STORAGES),
     ListHostDisks=users(any_of(SEES_CLUSTER, SEES_NODE)),
     ListHostPools=users(SEES_CLUSTER),
+    GetZfsPool=users(SEES_CLUSTER),
     GetSmartReport=users(SEES_CLUSTER),
     InitializeDisks=users(
         PerRequest(_needs_to_initialize, "Sys.Modify on /, and Datastore.Allocate on /storage to add the storage")

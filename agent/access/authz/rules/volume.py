@@ -10,6 +10,7 @@ _SHARED = "Datastore.Audit or Datastore.AllocateSpace for ISO images and templat
 _UPLOAD = (
     "Datastore.AllocateTemplate on /storage/{storage}; Datastore.Allocate to overwrite; Sys.Modify on / for snippets"
 )
+_FETCH = users(all_of(PerRequest(volumes.needs_to_upload, _UPLOAD), NETWORK_ACCESS))
 
 RULES = service(
     "VolumeService",
@@ -20,6 +21,7 @@ RULES = service(
     DeleteVolume=users(PerRequest(volumes.needs_to_remove, _MANAGE)),
     UploadVolume=users(PerRequest(volumes.needs_to_upload, _UPLOAD)),
     DownloadVolume=users(PerRequest(volumes.read, f"{_MANAGE} or disk; {_SHARED}")),
-    FetchVolume=users(all_of(PerRequest(volumes.needs_to_upload, _UPLOAD), NETWORK_ACCESS)),
+    FetchVolume=_FETCH,
+    FetchCompressedVolume=_FETCH,
     GetUrlMetadata=users(NETWORK_ACCESS),
 )

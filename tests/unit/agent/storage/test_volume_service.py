@@ -1,7 +1,11 @@
 """VolumeService on a real directory: transfers, deletion and protection of volumes in use."""
 
 import asyncio
+import bz2
+import gzip
 import hashlib
+import lzma
+import subprocess
 from collections.abc import AsyncIterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -37,6 +41,15 @@ IDENTITY = Identity(uid="00000000-0000-0000-0000-000000000001", name="n1", addre
 CONTENT = bytes(range(256)) * 100
 SUM = hashlib.sha256(CONTENT).hexdigest()
 DISK = "local:100/vm-100-disk-0.raw"
+PACKED = {
+    "/gz": lambda: gzip.compress(CONTENT[:9], mtime=0) + gzip.compress(CONTENT[9:], mtime=0),
+    "/xz": lambda: lzma.compress(CONTENT),
+    "/bz2": lambda: bz2.compress(CONTENT),
+    "/zst": lambda: subprocess.check_output(["zstd"], input=CONTENT),
+    "/lzo": lambda: subprocess.check_output(["lzop"], input=CONTENT),
+    "/cut": lambda: gzip.compress(CONTENT)[:-20],
+    "/empty": bytes,
+}
 
 
 class World:
@@ -214,6 +227,8 @@ async def server(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[str]:
         match request.path:
             case "/a.iso":
                 return web.Response(body=CONTENT, content_type="application/x-iso")
+            case packed if packed in PACKED:
+                return web.Response(body=PACKED[packed]())
             case "/named":
                 headers = {"Content-Disposition": 'attachment; filename="b c.iso"'}
                 return web.Response(status=405 if request.method == "HEAD" else 200, body=b"x", headers=headers)
@@ -253,6 +268,30 @@ async def test_a_file_is_fetched_and_checked(world: World, server: str) -> None:
     assert (record.state, record.id.type) == (TaskState.ok, "download"), log
     assert "secret" not in str(log)
     assert await world.download("local:iso/a.iso") == CONTENT
+
+
+async def fetch_packed(world: World, url: str, compression: str, **more: Any) -> Any:
+    request = pb.FetchCompressedVolumeRequest(url=url, file=file_of(**more), compression=compression)
+    return await world.tasks.wait((await world.ask("FetchCompressedVolume", request)).task, timeout_s=20)
+
+
+@pytest.mark.parametrize("compression", ["gz", "xz", "bz2", "zst", "lzo"])
+async def test_a_fetched_file_is_decompressed(world: World, server: str, compression: str) -> None:
+    sums = {"checksum_algorithm": "sha256", "checksum": hashlib.sha256(PACKED["/gz"]()).hexdigest()}
+    await fetch_packed(world, f"{server}/{compression}", compression, **(sums if compression == "gz" else {}))
+    assert await world.download("local:iso/a.iso") == CONTENT and world.files() == ["template/iso/a.iso"]
+    wrong = await fetch_packed(world, f"{server}/a.iso", compression, file_name="b.iso")
+    assert wrong.state is TaskState.failed and world.files() == ["template/iso/a.iso"]
+
+
+async def test_a_bad_or_oversized_compressed_file_leaves_nothing(world: World, server: str, monkeypatch: Any) -> None:
+    records = [await fetch_packed(world, server + path, "gz") for path in ("/cut", "/empty")]
+    records.append(await fetch_packed(world, f"{server}/gz", "gz", content="import", file_name="a.qcow2"))
+    free = (await world.storages.status("local")).free_bytes
+    monkeypatch.setattr("agent.storage.upload.FREE_SPACE_FRACTION", len(CONTENT) / 2 / free)
+    records.append(await fetch_packed(world, f"{server}/gz", "gz"))
+    assert [one.state for one in records] == [TaskState.failed] * 4 and world.files() == []
+    assert "is not a qcow2 image" in str(records[2]) and "no space for the decompressed" in str(records[3])
 
 
 @pytest.mark.parametrize("path", ["/none", "/short"])
