@@ -16,7 +16,7 @@ from agent.storage import Content, ImageFormat, Storages
 from agent.storage.config import PATH as STORAGE_CFG
 from agent.storage.naming import DIRECTORIES
 from ha.config.resources import RESOURCES_CFG
-from kvorum.config import GuestConfig, Section, SectionConfig, sdn
+from kvorum.config import GuestConfig, Section, SectionConfig, metric_servers, sdn
 from kvorum.config.backup import JOBS_CFG, VZDUMP_CRON
 from kvorum.config.lines import encode, read_lines
 from kvorum.config.options import config_problems, is_enabled
@@ -34,7 +34,7 @@ from .pve_report import Item, Report
 
 _SECTION_FILES = (
     *(STORAGE_CFG, RESOURCES_CFG, "ha/groups.cfg", "ha/rules.cfg", "domains.cfg", JOBS_CFG, REPLICATION_CFG),
-    *(notifications.PATH, notifications.SECRET_PATH, *sdn.FILES.values()),
+    *(notifications.PATH, notifications.SECRET_PATH, metric_servers.PATH, *sdn.FILES.values()),
 )
 _CLUSTER_FW = "firewall/cluster.fw"
 _NOT_IMPORTED = {
@@ -131,6 +131,9 @@ def _cluster_files(sources: dict[str, bytes], cluster: Cluster, report: Report) 
     # Notification targets sort before their secrets.
     for path in sorted({*sources, *[JOBS_CFG] * bool(cron)}):
         item, content = report[path], sources.get(path, b"")
+        if path == metric_servers.PATH:
+            content = metric_servers.load(content).to_bytes()
+            item.warnings += map(str, metric_servers.check_file(content))
         # A file with syntax errors stays as it is, so that they are reported with their line numbers.
         if path in _SECTION_FILES and not (config := SectionConfig.load(content, path)).errors:
             if path == JOBS_CFG:

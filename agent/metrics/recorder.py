@@ -42,6 +42,8 @@ class Recorder:
         self._writing = threading.Lock()
         # The newest records, by key.
         self.latest: Mapping[str, str] = {}
+        # Set whenever `latest` changes, and cleared by `agent.metrics.pusher`.
+        self.sampled = asyncio.Event()
 
     async def take(self, records: Mapping[str, str], *, now_s: int) -> None:
         """Record one complete set of the node's published metrics. A record that was not renewed is no new sample."""
@@ -53,6 +55,7 @@ class Recorder:
         gone = [read_record(key, self.latest[key]) for key in self.latest.keys() - records.keys()]
         self._gatherer.forget(one.series for one in gone if one is not None)
         self.latest = dict(records)
+        self.sampled.set()
         self._written_at = self._written_at or now_s
         # Flush on half-hour boundaries, when a point of the next resolution is complete.
         if now_s // WRITE_S != self._written_at // WRITE_S:

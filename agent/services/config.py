@@ -129,7 +129,8 @@ class ConfigService(config_pb2_grpc.ConfigServiceServicer):
                 warnings += notices
                 return resource_step(edit)
             case "update_ha_resource":
-                return resource_step(ha_messages.resource_edit(request.resource))
+                edit = ha_messages.resource_edit(request.resource)
+                return resource_step(await self._ha.checking_group(request.resource, edit))
             case "add_ha_rule":
                 return rule_step(rules.added(ha_messages.rule_of(request.rule)))
             case "replace_ha_rule":

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from agent.context import AgentContext
 from agent.guests.inventory import Inventory
 from agent.ha import admission as ha_admission
-from agent.ha import commands, explain, manual_fence, rules
+from agent.ha import commands, explain, groups, manual_fence, rules
 from agent.ha.profile import choose_profile, profiles
 from agent.ha.requirements import RequirementReporter
 from agent.ha.status import HaSnapshot, HaSnapshotReader, problems_of
@@ -97,10 +97,16 @@ class HaService(ha_pb2_grpc.HaServiceServicer):
             snapshot = await self._snapshot()
             admission = await asyncio.to_thread(ha_admission.admit, snapshot, Sid(spec.sid), is_forced=request.force)
         edit = ha_resources.added(spec.sid, state, spec.comment, messages.entries_of(spec))
-        return edit, admission.warnings
+        return await self.checking_group(spec, edit), admission.warnings
+
+    async def checking_group(self, spec: pb.HaResource, edit: ha_resources.Edit) -> ha_resources.Edit:
+        if not spec.group:
+            return edit
+        return await groups.checking_member(self._store, edit, spec.group, await self.node_names())
 
     async def UpdateHaResource(self, request: pb.UpdateHaResourceRequest, context: Any) -> pb.UpdateHaResourceResponse:
         sid, edit = request.resource.sid, messages.resource_edit(request.resource)
+        edit = await self.checking_group(request.resource, edit)
         await ha_resources.change(self._store, edit, reason=f"HA: update {sid}")
         return pb.UpdateHaResourceResponse(resource=await self._resource(sid))
 

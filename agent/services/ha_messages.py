@@ -45,6 +45,7 @@ def resource_message(section: Section, service: Service | None, place: str, now:
         sid=sid,
         request_state=_REQUESTS.get(ha_resources.request_state(section), pb.HA_REQUEST_STATE_UNSPECIFIED),
         comment=section.get("comment", ""),
+        group=section.get("group"),
         node=_node(place),
         failback=_flag(section, "failback"),
         max_restart=_number(section, "max_restart"),
@@ -74,13 +75,15 @@ def request_of(resource: pb.HaResource) -> str | None:
 
 
 def entries_of(resource: pb.HaResource) -> dict[str, str]:
-    """Return the resource's limits, priority and failback flag as config file entries."""
+    """Return the resource's limits, priority, failback flag and group as config file entries."""
     entries: dict[str, str] = {}
     for key in ("max_restart", "max_relocate", "priority"):
         if resource.HasField(key):
             entries[key] = str(getattr(resource, key))
     if resource.HasField("failback"):
         entries["failback"] = "1" if resource.failback else "0"
+    if resource.group:
+        entries["group"] = resource.group
     return entries
 
 
@@ -91,6 +94,7 @@ def resource_edit(resource: pb.HaResource) -> ha_resources.Edit:
         state=request_of(resource),
         comment=resource.comment if resource.HasField("comment") else None,
         more=entries_of(resource),
+        delete=("group",) if resource.HasField("group") and not resource.group else (),
     )
 
 

@@ -94,7 +94,12 @@ def added(sid: str, state: str, comment: str = "", more: Mapping[str, str] | Non
 
 
 def updated(
-    sid: str, *, state: str | None = None, comment: str | None = None, more: Mapping[str, str] | None = None
+    sid: str,
+    *,
+    state: str | None = None,
+    comment: str | None = None,
+    more: Mapping[str, str] | None = None,
+    delete: tuple[str, ...] = (),
 ) -> Edit:
     """Return an edit that updates a resource or raises NotFound. None leaves a value unchanged."""
     entries = dict(more or {})
@@ -105,7 +110,7 @@ def updated(
 
     def edit(config: SectionConfig) -> SectionConfig:
         check_comment(comment or "", find_section(config, sid).get("comment", ""))
-        changed = with_changed(config, sid, entries, delete=("comment",) if comment == "" else ())
+        changed = with_changed(config, sid, entries, delete=(*delete, "comment") if comment == "" else delete)
         # The manager would not act on a section that is still invalid.
         for problem in load_resources(SectionConfig((find_section(changed, sid),))).problems:
             if not problem.is_warning:

@@ -26,6 +26,15 @@ async def info(call: Call) -> Value:
     return [_row(one) for one in answer.certificates]
 
 
+async def served_fingerprint(call: Call, node_name: str) -> Value:
+    """Return the fingerprint of the certificate that a node (`nodes/NAME`) serves on port 8006."""
+    request = pb.ListCertificatesRequest(node=node_name)
+    answer = await call.agent.ask(CertificateServiceStub, "ListCertificates", request, timeout_s=2)
+    found = {one.kind: one for one in answer.certificates}
+    served = found.get(pb.CERTIFICATE_KIND_OWN) or found.get(pb.CERTIFICATE_KIND_CLUSTER)
+    return _row(served)["fingerprint"] if served else ""
+
+
 async def upload(call: Call) -> Value:
     request = pb.SetCertificateRequest(
         node=node(call),

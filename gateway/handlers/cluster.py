@@ -1,12 +1,17 @@
 """Miscellaneous `/cluster` and node routes: free guest IDs, cluster log, members, version and subscription."""
 
+import asyncio
+import hashlib
+from contextlib import suppress
+
 from gateway.call import Call
 from gateway.errors import invalid_parameters
-from gateway.handlers.shared_parameters import NODE_PATH, name_of
+from gateway.handlers import certificates
+from gateway.handlers.shared_parameters import NODE, NODE_PATH, name_of
 from gateway.handlers.version import version
 from gateway.operation import Operation
 from gateway.schema import Value, integer, many, record, text
-from kvorum.errors import AlreadyExists
+from kvorum.errors import AlreadyExists, KvorumError, NotFound
 from kvorum.v1 import cluster_pb2, guest_pb2, status_pb2
 from kvorum.v1.cluster_pb2_grpc import ClusterServiceStub
 from kvorum.v1.guest_pb2_grpc import GuestServiceStub
@@ -59,6 +64,37 @@ async def config_nodes(call: Call) -> Value:
     ]
 
 
+async def join_info(call: Call) -> Value:
+    """Return the members' addresses and certificate fingerprints. Joining also needs a token, which this never has."""
+    status: cluster_pb2.GetClusterStatusResponse = await call.agent.ask(
+        ClusterServiceStub, "GetClusterStatus", cluster_pb2.GetClusterStatusRequest()
+    )
+    nodes = {name_of(node.name): node for node in sorted(status.nodes, key=lambda node: node.name)}
+    preferred = call.text("node") or next((name for name, node in nodes.items() if node.local), "")
+    if call.has("node") and preferred not in nodes:
+        raise NotFound(f"unknown node '{preferred}': it does not exist")
+    fingerprints = await asyncio.gather(*(_fingerprint(call, node) for node in nodes.values()))
+    rows = [
+        {"name": name, "nodeid": node.number, "quorum_votes": int(node.voter), "pve_addr": node.address}
+        | {"ring0_addr": node.address, **{f"ring{link.number}_addr": link.address for link in node.links}}
+        for name, node in nodes.items()
+    ]
+    return {
+        "nodelist": [row | {"pve_fp": fingerprint} for row, fingerprint in zip(rows, fingerprints, strict=True)],
+        "preferred_node": preferred,
+        "totem": {"cluster_name": status.cluster_name},
+        "config_digest": hashlib.sha256(repr(rows).encode()).hexdigest()[:40],
+    }
+
+
+async def _fingerprint(call: Call, node: cluster_pb2.Node) -> Value:
+    """Return the fingerprint of a node's HTTPS certificate, or an empty string if the node does not respond."""
+    if node.state == cluster_pb2.NODE_STATE_ONLINE:
+        with suppress(KvorumError):
+            return await certificates.served_fingerprint(call, node.name)
+    return ""
+
+
 async def qdevice_status(_call: Call) -> Value:
     """Return an empty QDevice status. Two-node clusters use a third node as a witness instead."""
     return {}
@@ -101,6 +137,28 @@ OPERATIONS = (
         handler=config_nodes,
         rpc="ClusterService/GetClusterStatus",
         result=many(record({"node": text()}, is_open=True)),
+    ),
+    Operation(
+        method="GET",
+        path="/cluster/config/join",
+        summary="Get the members' addresses and certificate fingerprints",
+        handler=join_info,
+        rpc="ClusterService/GetClusterStatus",
+        parameters={"node": NODE.as_optional()},
+        result=record(
+            {
+                "nodelist": many(
+                    record(
+                        dict.fromkeys(("name", "pve_addr", "pve_fp"), text())
+                        | {"nodeid": integer(), "quorum_votes": integer()},
+                        is_open=True,
+                    )
+                ),
+                "preferred_node": text(),
+                "totem": record({"cluster_name": text()}),
+                "config_digest": text(),
+            }
+        ),
     ),
     Operation(
         method="GET",

@@ -47,7 +47,14 @@ async def change_resource(call: Call) -> Value:
     if call.has("digest"):
         _require_digest(call, _resource(await _find(call)))
     spec = _resource_spec(call, await _sid(call))
-    defaults: dict[str, Value] = {"comment": "", "max_restart": 1, "max_relocate": 1, "failback": True, "priority": 0}
+    defaults: dict[str, Value] = {
+        "comment": "",
+        "max_restart": 1,
+        "max_relocate": 1,
+        "failback": True,
+        "priority": 0,
+        "group": "",
+    }
     for name in call.words("delete"):
         if name in defaults:
             setattr(spec, name, defaults[name])
@@ -198,8 +205,8 @@ async def _sid(call: Call) -> str:
 
 
 def _resource_spec(call: Call, sid: str) -> pb.HaResource:
-    call.refuse("group", "auto-rebalance")
-    spec = pb.HaResource(sid=sid)
+    call.refuse("auto-rebalance")
+    spec = pb.HaResource(sid=sid, group=call.text("group") if call.has("group") else None)
     if call.has("state"):
         spec.request_state = _REQUESTS[call.text("state")]
     if call.has("comment"):
@@ -220,6 +227,8 @@ def _resource(one: pb.HaResource) -> Row:
     }
     if one.comment:
         row["comment"] = one.comment
+    if one.group:
+        row["group"] = one.group
     for name in ("max_restart", "max_relocate", "failback"):
         if one.HasField(name):
             row[name] = int(getattr(one, name))
@@ -331,6 +340,7 @@ _RESOURCE = record(
         "max_relocate": integer(optional=True),
         "failback": flag(optional=True),
         "priority": integer(optional=True),
+        "group": text(optional=True),
         "digest": text(),
     }
 )

@@ -8,10 +8,8 @@ from gateway.operation import Operation, empty
 _NODE = "/nodes/{node}"
 
 _PATHS = (
-    "/cluster/ha/groups",
     "/cluster/jobs/realm-sync",
     "/cluster/mapping/dir",
-    "/cluster/metrics/server",
     "/cluster/sdn/controllers",
     "/cluster/sdn/dns",
 )

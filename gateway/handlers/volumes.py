@@ -101,10 +101,11 @@ async def upload(call: Call) -> Value:
 
 
 async def fetch(call: Call) -> Value:
-    call.refuse("compression")
-    request = pb.FetchVolumeRequest(
-        file=_file(call), url=call.text("url"), insecure=not call.flag("verify-certificates")
-    )
+    file, url, insecure = _file(call), call.text("url"), not call.flag("verify-certificates")
+    if compression := call.text("compression"):
+        packed = pb.FetchCompressedVolumeRequest(file=file, url=url, insecure=insecure, compression=compression)
+        return str((await _ask(call, "FetchCompressedVolume", packed)).task)
+    request = pb.FetchVolumeRequest(file=file, url=url, insecure=insecure)
     answer: pb.FetchVolumeResponse = await _ask(call, "FetchVolume", request)
     return answer.task
 
@@ -255,7 +256,8 @@ OPERATIONS = (
     Operation(
         method="POST", path="/nodes/{node}/storage/{storage}/download-url", summary="Download a file from a URL to a storage",
         handler=fetch, rpc="VolumeService/FetchVolume", result=TASK, place=HandlingNode.named,
-        parameters={**_INCOMING, **_URL_PARAMETERS, "compression": text(optional=True)},
+        parameters={**_INCOMING, **_URL_PARAMETERS,
+                    "compression": text("Decompress the file: gz, zst, xz, bz2 or lzo", optional=True)},
     ),
     Operation(
         method="GET", path="/nodes/{node}/storage/{storage}/download", summary="Download a volume", handler=download,

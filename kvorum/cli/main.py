@@ -58,6 +58,7 @@ _SECTIONS = {
         "watch": "Watch guests, tasks, nodes or HA resources.",
         "event": "Stream cluster events.",
         "notification": "Manage notification targets and matchers.",
+        "metric-server": "Send metrics to InfluxDB and Graphite.",
         "audit": "List, export and verify the audit log.",
     },
     "Configuration": {
@@ -91,7 +92,7 @@ _PACKAGES = {
     "setup": "login context completion aliases",
 }
 _MODULES = {name: f"{package}.{name}" for package, names in _PACKAGES.items() for name in names.split()}
-_MODULES |= {"session": "access.logins", "import": "storages.imports"}
+_MODULES |= {"session": "access.logins", "import": "storages.imports", "metric-server": "monitoring.metric_server"}
 
 EXIT_CODES = {
     "INVALID_INPUT": 2,
@@ -129,7 +130,7 @@ class LazyGroup(click.RichGroup):
             return click.RichCommand(name=cmd_name, help=_SUMMARIES[cmd_name])
         if cmd_name in _MODULES:
             module = import_module(f"kvorum.cli.{_MODULES[cmd_name]}")
-            command = getattr(module, f"{cmd_name}_" if iskeyword(cmd_name) else cmd_name)
+            command = getattr(module, f"{cmd_name}_" if iskeyword(cmd_name) else cmd_name.replace("-", "_"))
         else:
             from importlib.metadata import entry_points
 

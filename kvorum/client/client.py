@@ -25,6 +25,7 @@ from kvorum.client.health import HealthApi
 from kvorum.client.history import HistoryApi
 from kvorum.client.imports import ImportApi
 from kvorum.client.locks import LockApi
+from kvorum.client.metric_servers import MetricServerApi
 from kvorum.client.network import NetworkApi
 from kvorum.client.nodes import NodeApi
 from kvorum.client.notifications import NotificationApi
@@ -86,6 +87,7 @@ class Client:
         self.health = HealthApi(connection)
         self.events = EventApi(connection)
         self.notifications = NotificationApi(connection)
+        self.metric_servers = MetricServerApi(connection)
         self.config = ConfigApi(connection)
         self.selftest = SelftestApi(connection)
 
