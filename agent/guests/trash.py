@@ -203,7 +203,7 @@ class Sweeper:
                 # The node may not be in a cluster yet, or lack quorum.
                 with suppress(KvorumError):
                     await self._start(group)
-                await asyncio.sleep(SWEEP_INTERVAL_S)
+                await asyncio.sleep(SWEEP_INTERVAL_S - time.time() % SWEEP_INTERVAL_S)
 
     async def _start(self, group: asyncio.TaskGroup) -> None:
         storages, trash, now_s = await self._host.storages(), await trash_of(self._host), time.time()

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from agent.access.caller import current_caller
 from agent.background import uninterrupted
-from agent.store.reader import StoredEntry
+from agent.store.reader import GuestStore, StoredEntry
 from kvorum.errors import PermissionDenied
 
 if TYPE_CHECKING:
@@ -21,16 +21,19 @@ SOURCE = "agent"
 
 
 class AuthoredStore:
-    def __init__(self, store: "StoreClient") -> None:
+    """`reader` serves the reads, by default from `store`."""
+
+    def __init__(self, store: "StoreClient", reader: GuestStore | None = None) -> None:
         self._store = store
+        self._reader = reader or store
 
     async def get(self, path: str, *, linearizable: bool = False) -> StoredEntry:
-        return await self._store.get(path, linearizable=linearizable)
+        return await self._reader.get(path, linearizable=linearizable)
 
     async def list(
         self, path: str = "", *, recursive: bool = False, with_content: bool = False
     ) -> Iterable[StoredEntry]:
-        return await self._store.list(path, recursive=recursive, with_content=with_content)
+        return await self._reader.list(path, recursive=recursive, with_content=with_content)
 
     async def write(
         self,

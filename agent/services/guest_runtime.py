@@ -95,10 +95,10 @@ class GuestRuntime:
         self.vms = VmDriver(context)
         self.containers = LxcDriver(log_directory=context.paths.log)
         self._nic_hooks = self.containers.nic_hook = NicHooks()
-        store = AuthoredStore(context.store)
-        inventory = Inventory(CachedStore(context.store, ChangeCounterReader(context.paths.clusterfs_mark)))
+        cached = CachedStore(context.store, ChangeCounterReader(context.paths.clusterfs_mark))
+        store, inventory = AuthoredStore(context.store, cached), Inventory(cached)
         guests = ClusterGuests(store, lambda: context.require_identity().node_name, inventory)
-        self.storages = StorageLoader(context.store, context.paths.clusterfs_socket, guests.node, guests).load
+        self.storages = StorageLoader(context.store, context.paths.clusterfs_socket, guests.node, guests, cached).load
         self.host = OperationContext(
             node=guests.node,
             store=store,
@@ -220,7 +220,7 @@ class GuestRuntime:
             meter=Meter(apart_s=INTERVAL_S / 2),
         )
         # Publish early so that a node reports load soon after startup. Rates need a second sample.
-        pause_s, sampled_at = _RETRY_DELAY_S, -math.inf
+        pause_s, sample_at = _RETRY_DELAY_S, -math.inf
         stirred = asyncio.Event()
         self._context.background.start("VM lifecycle events", self._notice(stirred))
         self._context.background.start("task events", self._watch_tasks(stirred))
@@ -234,14 +234,16 @@ class GuestRuntime:
                 stirred.clear()
                 now_s = int(time.time())
                 try:
-                    node, age_s = self._context.require_identity().node_name, time.monotonic() - sampled_at
-                    if age_s < INTERVAL_S - _BATCH_DELAY_S:
+                    node, left_s = self._context.require_identity().node_name, sample_at - time.monotonic()
+                    if left_s > _BATCH_DELAY_S:
                         # Sampling every guest after each step would slow down a drain or a bulk start.
                         await publisher.publish_changes(node, now_s=now_s)
-                        pause_s = INTERVAL_S - age_s
+                        pause_s = left_s
                     else:
                         await self.recorder.take(await publisher.publish(node, now_s=now_s), now_s=now_s)
-                        pause_s, sampled_at = INTERVAL_S, time.monotonic()
+                        # All nodes publish at the same time, so that each wakes once for the others' records.
+                        pause_s = INTERVAL_S * 1.5 - (time.time() + INTERVAL_S / 2) % INTERVAL_S
+                        sample_at = time.monotonic() + pause_s
                 except (KvorumError, OSError, ValueError) as error:
                     log.debug("cannot publish load metrics: %s", error)
         finally:

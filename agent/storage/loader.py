@@ -5,6 +5,7 @@ from functools import partial
 from pathlib import Path
 
 from agent.store.cluster_lock import cluster_lock
+from agent.store.reader import GuestStore
 from clusterfs.client import StoreClient
 from kvorum.errors import NotFound
 from kvorum.ids import NodeName
@@ -16,8 +17,17 @@ from .users import Guests
 
 
 class StorageLoader:
-    def __init__(self, store: StoreClient, socket: Path, node: Callable[[], NodeName], guests: Guests) -> None:
-        self._store, self._node = store, node
+    """`reader` serves the reads of storage.cfg and the secrets, by default from `store`."""
+
+    def __init__(
+        self,
+        store: StoreClient,
+        socket: Path,
+        node: Callable[[], NodeName],
+        guests: Guests,
+        reader: GuestStore | None = None,
+    ) -> None:
+        self._store, self._reader, self._node = store, reader or store, node
         self.environment = Environment(
             read_secret=self._read,
             write_secret=self._write,
@@ -36,7 +46,7 @@ class StorageLoader:
 
     async def _read(self, path: str) -> bytes | None:
         try:
-            return (await self._store.get(path)).content
+            return (await self._reader.get(path)).content
         except NotFound:
             return None
 

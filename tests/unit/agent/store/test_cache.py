@@ -52,14 +52,16 @@ async def test_file_is_cached_until_counter_changes(tmp_path: Path) -> None:
     assert len(store.asked) == 5
 
 
-async def test_missing_file_and_disconnected_store_bypass_cache(tmp_path: Path) -> None:
+async def test_absence_is_cached_but_not_while_the_store_is_disconnected(tmp_path: Path) -> None:
     store = FakeStore({})
-    ChangeCounter(tmp_path / "mark")
+    mark = ChangeCounter(tmp_path / "mark")
     remembered = CachedStore(store, ChangeCounterReader(tmp_path / "mark"))
     for _ in range(2):
         with pytest.raises(NotFound):
             await remembered.get("a")
+    assert len(store.asked) == 1
     store.files["a"] = b"1"
+    mark.change()
     assert (await remembered.get("a")).content == b"1"
     store.is_connected = False
     del store.files["a"]
