@@ -103,6 +103,7 @@ class ReplicaRuntime:
         self._addresses: Mapping[str, str] = {}
         self.members_counter = 0
         self._rounds = 0
+        self._task_inputs: object = None
         self._reported: frozenset[str] = frozenset()
 
     def start(self) -> None:
@@ -185,6 +186,7 @@ class ReplicaRuntime:
             events_after=lambda index, timeout_s: self.machine.events_after(index, timeout_s=timeout_s),
             set_debug=set_debug,
             node_uid=self.identity.uid,
+            quorum_poll_s=PERIODIC_INTERVAL_S * MOUNT_ROUNDS,
             under_way=InFlightChanges(
                 is_behind=self.replica.is_behind,
                 unapplied_with=self.replica.unapplied_with,
@@ -198,15 +200,24 @@ class ReplicaRuntime:
     def _work(self) -> None:
         while not self._stopping.wait(PERIODIC_INTERVAL_S):
             try:
-                self._run_periodic_tasks()
+                self._rounds += 1
+                status, _, _ = self.noted_status()
+                if self._mounted is not None:
+                    self._mounted.check_quorum()
+                if self._has_tasks(status):
+                    self._run_periodic_tasks(status)
             except (KvorumError, OSError) as error:
                 log.warning("%s", error)
             except Exception:
                 # Keep the thread alive. The next round retries.
                 log.exception("a periodic task failed")
 
-    def _run_periodic_tasks(self) -> None:
-        status, _, _ = self.noted_status()
+    def _has_tasks(self, status: ReplicaStatus) -> bool:
+        """Return whether the periodic tasks are due. Only the leader's depend on time, apart from retries."""
+        before, self._task_inputs = self._task_inputs, (self._noted_status, self.gossip.version)
+        return status.role == "leader" or before != self._task_inputs or self._rounds % MOUNT_ROUNDS == 0
+
+    def _run_periodic_tasks(self, status: ReplicaStatus) -> None:
         if status.failure and not self._is_failure_logged:
             self._is_failure_logged = True
             log.critical("consensus has stopped; this node is now read-only: %s", status.failure)
@@ -240,7 +251,6 @@ class ReplicaRuntime:
         if status.is_quorate and status.caught_up and self.identity.uid in view.state.members:
             self._follow_identity(view.state.members[self.identity.uid])
         self._report_usage(view.state, is_leader=status.leader == self.identity.uid)
-        self._rounds += 1
         is_due = self._rounds % MOUNT_ROUNDS == 0 and not self.identity.witness and not self._stopping.is_set()
         if is_due and not self.is_mounted:
             log.warning("%s is not mounted: mounting it again", self._mountpoint)

@@ -31,7 +31,10 @@ class MountBackend:
         set_debug: Callable[[bool], None] = lambda _on: None,
         node_uid: str = "",
         under_way: InFlightChanges = NONE_IN_FLIGHT,
+        quorum_poll_s: float = 0.25,
     ) -> None:
+        # How often an idle mount calls `is_quorate`. An owner that calls `Mount.check_quorum` can make this long.
+        self.quorum_poll_s = quorum_poll_s
         self.state = state
         self.propose = propose
         self.is_quorate = is_quorate

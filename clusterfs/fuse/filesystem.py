@@ -103,6 +103,7 @@ class Mount:
             session=session,
             own=self._own,
             check_quorum=self._is_quorate,
+            quorum_poll_s=self._store.quorum_poll_s,
             echo=self._echo.notify,
         )
         return self.handlers
@@ -610,6 +611,10 @@ class Mount:
         refusal = check(self._store.state(), Envelope(op, node=self._store.node_uid))
         if refusal is not None:
             raise OSError(to_errno(refusal), refusal.message)
+
+    def check_quorum(self) -> None:
+        """Update the file modes if quorum was lost or regained. Never blocks."""
+        self._is_quorate()
 
     def _is_quorate(self) -> bool:
         is_quorate = self._store.is_quorate()

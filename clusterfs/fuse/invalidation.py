@@ -22,8 +22,6 @@ from .session import FuseSession
 
 log = logging.getLogger(__name__)
 
-# Quorum polling interval while the store is idle.
-INTERVAL_S = 0.25
 # Commits within this interval are handled as one batch.
 _PAUSE_S = 0.002
 _CLOSED_S = 0.05
@@ -73,6 +71,7 @@ class CacheInvalidator:
         session: FuseSession,
         own: LocalChanges,
         check_quorum: Callable[[], object],
+        quorum_poll_s: float,
         echo: Callable[[Event, bool], None],
     ) -> None:
         self._events_after = events_after
@@ -82,6 +81,7 @@ class CacheInvalidator:
         self._session = session
         self._own = own
         self._check_quorum = check_quorum
+        self._quorum_poll_s = quorum_poll_s
         self._echo = echo
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._follow, name="mount-follower", daemon=True)
@@ -164,7 +164,7 @@ class CacheInvalidator:
         while not self._stopping.is_set():
             asked_at = time.monotonic()
             try:
-                batches, upto = self._events_after(index, INTERVAL_S)
+                batches, upto = self._events_after(index, self._quorum_poll_s)
             except Compacted:
                 index = self._index()
                 self._everything()
@@ -180,7 +180,7 @@ class CacheInvalidator:
                 self._everything()
             if upto != index:
                 self._stopping.wait(_PAUSE_S)
-            elif time.monotonic() - asked_at < INTERVAL_S / 2:
+            elif time.monotonic() - asked_at < _CLOSED_S:
                 # A closed store always returns immediately, so avoid a busy loop.
                 self._stopping.wait(_CLOSED_S)
             index = upto

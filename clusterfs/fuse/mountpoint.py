@@ -61,6 +61,9 @@ class ActiveMount:
     def is_alive(self) -> bool:
         return self._thread.is_alive() and is_mounted(self._mountpoint)
 
+    def check_quorum(self) -> None:
+        self._operations.check_quorum()
+
     def unmount(self) -> None:
         """Unmount within seconds, even if busy. Files that are still open then return errors instead of hanging."""
         self._operations.stop()

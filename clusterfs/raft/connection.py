@@ -3,16 +3,23 @@
 `transport` drives it from a selector. Nothing beyond the handshake is read until the certificate is verified. The
 connection is up only after the peer's hello, which the peer sends after verifying our certificate, so both sides agree
 on its state.
+
+Every peer sends keepalives, so waking for each would make an idle node's work grow with the cluster. Between frames, the
+socket's low-water mark therefore hides a single keepalive from the selector, and the transport collects it when it
+checks its connections. Any message is longer, and is reported immediately.
 """
 
+import fcntl
 import select
 import socket
 import ssl
+import struct
+import termios
 from collections import deque
 from enum import Enum, auto
 
 from .credentials import PROTOCOL, Credentials, node_of
-from .frames import FrameReader, hello
+from .frames import HELLO, FrameReader, hello
 from .types import Address, Options
 
 READ, WRITE = select.EPOLLIN, select.EPOLLOUT
@@ -21,6 +28,10 @@ _RECEIVE_BYTES = 2**14
 _SEND_BYTES = 2**17
 # Maximum consecutive reads from one connection, for fairness.
 _READS = 64
+# A TLS 1.3 record adds a header, a content type and a tag.
+_KEEPALIVE_RECORD_BYTES = 5 + len(HELLO) + 1 + 16
+# `tcpi_last_data_recv` in struct tcp_info, in milliseconds.
+_LAST_DATA_RECEIVED = struct.Struct("=52xI")
 
 
 class ConnectionStage(Enum):
@@ -66,6 +77,7 @@ class PeerConnection:
         self._outgoing: deque[bytes] = deque()
         self._sending = memoryview(b"")
         self._wants_write = self.is_dialled
+        self._hides_keepalive = False
         # The events currently registered with the selector.
         self.watched = self.interest
         if not self.is_dialled:
@@ -121,6 +133,17 @@ class PeerConnection:
         # The third and fourth bytes of struct tcp_info. Probes are counted instead when nothing can be sent at all.
         _, _, retransmits, probes = (self._tls or self._raw).getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 4)
         return bool(retransmits or probes)
+
+    def has_hidden_keepalive(self) -> bool:
+        return self._hides_keepalive and not self.is_paused and self._has_input()
+
+    def silent_s(self) -> float:
+        """Return how long ago the kernel last received data."""
+        info = (self._tls or self._raw).getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LAST_DATA_RECEIVED.size)
+        return float(_LAST_DATA_RECEIVED.unpack(info)[0] / 1000)
+
+    def _has_input(self) -> bool:
+        return any(fcntl.ioctl(self.fileno(), termios.FIONREAD, bytes(4)))
 
     def close(self) -> None:
         (self._tls or self._raw).close()
@@ -233,6 +256,7 @@ class PeerConnection:
     def _receive(self, now: float) -> list[bytes]:
         assert self._tls is not None
         payloads: list[bytes] = []
+        is_drained = False
         for _ in range(_READS):
             try:
                 data = self._tls.recv(_RECEIVE_BYTES)
@@ -245,9 +269,15 @@ class PeerConnection:
                 raise ConnectionFailed("closed by the peer", is_close=self.stage is ConnectionStage.up)
             self.heard_at = now
             payloads += self._reader.feed(data)
-            if len(data) < _RECEIVE_BYTES and not self._tls.pending():
+            if len(data) < _RECEIVE_BYTES and not self._tls.pending() and not (data == HELLO and self._has_input()):
                 # The socket is probably drained. If not, the selector reports it again.
+                is_drained = True
                 break
+        # The missing part of a frame or TLS record may be as short as a keepalive.
+        hides = is_drained and self._reader.is_between_frames and self.stage is ConnectionStage.up
+        if hides != self._hides_keepalive:
+            self._hides_keepalive = hides
+            self._tls.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, _KEEPALIVE_RECORD_BYTES + 1 if hides else 1)
         return payloads
 
     @property

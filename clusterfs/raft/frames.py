@@ -42,6 +42,10 @@ class FrameReader:
         self._max_bytes = max_bytes
         self._buffer = bytearray()
 
+    @property
+    def is_between_frames(self) -> bool:
+        return not self._buffer
+
     def feed(self, data: bytes) -> list[bytes]:
         """Add received bytes and return the completed payloads, including empty ones. Raises `FrameTooLong`."""
         buffer = self._buffer

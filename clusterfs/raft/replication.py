@@ -43,6 +43,7 @@ class Replication(Elections):
         # answered.
         self._round_at = float("-inf")
         self._answered_at: dict[str, float] = {}
+        self._learner_round_at = float("-inf")
         super().__init__(around, hints)
 
     # Leader.
@@ -87,11 +88,19 @@ class Replication(Elections):
         if not is_notice:
             self._SyncObj__newAppendEntriesTime = now + self.options.heartbeat_s
             self._round_at = now
+        # Learners neither elect nor confirm a leader, so those that are up to date get every second heartbeat.
+        has_news = (self.raftCommitIndex, self.log.last_index) != (self._sent_commit, self._replicated_index)
+        skips_learners = not has_news and now - self._learner_round_at < 1.5 * self.options.heartbeat_s
+        if not (skips_learners or is_notice):
+            self._learner_round_at = now
         self._is_due = False
         self._sent_commit, self._replicated_index = self.raftCommitIndex, self.log.last_index
         self._sent_quorum_age_s = self._quorum_age(now)
         for node in sorted(self._SyncObj__otherNodes | self._SyncObj__readonlyNodes, key=str):
             if node not in self._SyncObj__connectedNodes:
+                continue
+            is_skipped = skips_learners and node in self._SyncObj__readonlyNodes
+            if is_skipped and self._SyncObj__raftMatchIndex[node] == self.log.last_index:
                 continue
             if self._SyncObj__raftNextIndex[node] <= self.log.base_index:
                 self._send_snapshot(node, now)

@@ -353,6 +353,7 @@ class TlsTransport(RaftTransport):
 
     def _check_connections(self, now: float) -> None:
         """Enforce timeouts, send keepalives and dial disconnected peers."""
+        self._collect_keepalives(now)
         for link in list(self._links.values()):
             if link.stage is not ConnectionStage.up:
                 if now > link.deadline:
@@ -373,6 +374,14 @@ class TlsTransport(RaftTransport):
                     self._drop(route.dialling)
                 if is_wanted and route.dialling is None and route.addresses and now >= route.dial_at:
                     self._dial(uid, number, route, now)
+
+    def _collect_keepalives(self, now: float) -> None:
+        """Read the keepalives that did not wake this thread, and date them by their arrival."""
+        for link in [link for link in self._links.values() if now - link.heard_at > self._options.keepalive_s]:
+            if link.has_hidden_keepalive():
+                arrived_at = now - link.silent_s()
+                self._advance(link, READ, now)
+                link.heard_at = min(link.heard_at, arrived_at)
 
     def _is_suspect(self, link: PeerConnection, now: float) -> bool:
         """Return whether a connection has missed enough keepalives to be replaced.

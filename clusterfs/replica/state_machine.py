@@ -205,8 +205,9 @@ class StoreMachine:
         Raises `Compacted` if some are no longer retained.
         """
         with self._changed:
-            if self._view.index <= index and not self._is_closed and not (cancelled and cancelled.is_set()):
-                self._changed.wait(timeout_s)
+            self._changed.wait_for(
+                lambda: self._view.index > index or self._is_closed or bool(cancelled and cancelled.is_set()), timeout_s
+            )
             view = self._view
             if index >= self._compacted_index:
                 return self._batches_after(index), max(index, view.index)

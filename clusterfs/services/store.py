@@ -189,7 +189,7 @@ def _watch(
     yield store_pb2.WatchEntriesResponse(index=index, bookmark=True)
     cancelled = threading.Event()
     context.add_callback(lambda: machine.cancel_wait(cancelled))
-    bookmark_at = time.monotonic() + BOOKMARK_INTERVAL_S
+    bookmark_at = _next_bookmark_at()
     while context.is_active():
         if machine.is_closed:
             raise Unreachable("the replica has been stopped")
@@ -198,10 +198,16 @@ def _watch(
             for event in batch.events:
                 for change in filter_event(event, parts):
                     yield _response(batch.index, change, with_content=request.with_content)
-                    bookmark_at = time.monotonic() + BOOKMARK_INTERVAL_S
+                    bookmark_at = _next_bookmark_at()
         if time.monotonic() >= bookmark_at:
             yield store_pb2.WatchEntriesResponse(index=index, bookmark=True)
-            bookmark_at = time.monotonic() + BOOKMARK_INTERVAL_S
+            bookmark_at = _next_bookmark_at()
+
+
+def _next_bookmark_at() -> float:
+    """Return a monotonic time up to one interval away. Watches share it, because gRPC's threads then wake only once."""
+    half_s = BOOKMARK_INTERVAL_S / 2
+    return time.monotonic() + BOOKMARK_INTERVAL_S - time.time() % half_s
 
 
 def _response(index: int, change: Written | Deleted | Moved, *, with_content: bool) -> store_pb2.WatchEntriesResponse:

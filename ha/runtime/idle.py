@@ -18,7 +18,7 @@ from ha.leases import is_fresh
 from ha.view import View
 
 # Run a round at least this often, in case a change is missed.
-MAX_IDLE_S = 5.0
+MAX_IDLE_S = 10.0
 # A new process causes rounds for this long, because it looks like a guest only after it has executed QEMU or entered
 # a container's cgroup.
 NEW_PROCESS_S = 5.0

@@ -1,6 +1,7 @@
 """Only members with a certificate from the cluster CA may connect. Nothing is read before authentication."""
 
 import contextlib
+import select
 import socket
 import ssl
 import struct
@@ -16,8 +17,8 @@ import pytest
 from clusterfs.raft import Address, TlsFiles
 from clusterfs.raft.consensus import Consensus
 from clusterfs.raft.credentials import PROTOCOL
-from clusterfs.raft.frames import FrameReader, FrameTooLong, frame
-from clusterfs.raft.messages import AnyMessage, decode
+from clusterfs.raft.frames import HELLO, FrameReader, FrameTooLong, frame
+from clusterfs.raft.messages import AnyMessage, OutOfBand, decode, encode
 from clusterfs.raft.transport import ConnectionEvent
 
 from support.counting import count_calls
@@ -82,6 +83,39 @@ def test_keepalives_cause_no_raft_ticks(single: Address, cluster: Cluster, monke
             time.sleep(0.002)
         # Timers cause up to 30 ticks a second.
         assert len(ticks) < 10 + 40 * (time.monotonic() - begin)
+
+
+def test_a_keepalive_wakes_nobody_but_the_end_of_a_frame_does(single: Address, cluster: Cluster) -> None:
+    friend = str(uuid.uuid4())
+    ((uid, replica),) = cluster.replicas.items()
+    replica.allow_peer(friend, Address("127.0.0.1", free_port()))
+    tls, transport, received = cluster.authority.node(friend), replica._transport, []
+    replica.listen(lambda _uid, payload: received.append(payload), lambda _connected: None)
+    until(lambda: not Stranger(single, tls).is_turned_away(), what="a welcome")
+    until(lambda: friend not in transport._up)
+    with Stranger(single, tls).sock as peer:
+        peer.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        peer.sendall(HELLO)
+        until(lambda: friend in transport._up)
+        link, message = transport._up[friend], frame(encode(OutOfBand(b"x")))
+        peer.sendall(message)
+        until(lambda: received)
+        transport._take_io()
+        try:
+            peer.sendall(HELLO)
+            until(link.has_hidden_keepalive)
+            assert not select.select([link], [], [], 0.1)[0]
+            arrived_before = transport._now() - 0.05
+            link.heard_at -= 1
+            transport._collect_keepalives(transport._now())
+            assert arrived_before - 1 < link.heard_at < arrived_before
+            for part in (message[:-1], message[-1:]):
+                peer.sendall(part)
+                assert select.select([link], [], [], 5)[0]
+                transport._advance(link, select.EPOLLIN, transport._now())
+        finally:
+            transport._io.release()
+        until(lambda: received == [b"x", b"x"], what=f"{uid} to get the split frame")
 
 
 @pytest.mark.parametrize("who", ["nobody", "another CA", "unknown node", "user", "two nodes"])
@@ -207,6 +241,7 @@ def test_silent_link_is_replaced_before_timeout(cluster: Cluster) -> None:
         assert transport is not None
         ends.append((transport, other, transport._up[other]))
         # Neither side reads from the link or closes it.
+        transport._up[other].has_hidden_keepalive = lambda: False
         transport._epoll.modify(transport._up[other].fileno(), 0)
     for transport, other, silent in ends:
         until(lambda t=transport, o=other, s=silent: t._up.get(o, s) is not s, timeout_s=15, what="another link")
@@ -239,6 +274,7 @@ def test_link_silent_only_for_higher_uid_is_replaced_without_close(cluster: Clus
         one._put = put  # type: ignore[method-assign]
     higher._dial = dial  # type: ignore[method-assign]
     silent = higher._up[low]
+    silent.has_hidden_keepalive = lambda: False
     higher._epoll.modify(silent.fileno(), 0)
     until(lambda: higher._up.get(low, silent) is not silent, timeout_s=15, what="another link")
     until(lambda: not lower._up[high].is_dialled, timeout_s=15, what="another link of the lower one's")

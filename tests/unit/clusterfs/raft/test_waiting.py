@@ -8,7 +8,7 @@ from pysyncobj.node import Node
 
 from clusterfs.raft.consensus import Command, Poller
 from clusterfs.raft.core import REGULAR
-from clusterfs.raft.messages import AnyMessage, AppendReply, Forward, OutOfBand, PreVote
+from clusterfs.raft.messages import AnyMessage, AppendEntries, AppendReply, Forward, OutOfBand, PreVote
 from clusterfs.raft.reads import Read
 
 from sim.raft.raft_sim import Sim
@@ -105,3 +105,25 @@ def test_heartbeat_wakes_follower(leader: Alone) -> None:
     assert not leader.raft._isLeader()
     beat = leader.append(leader.raft.log.last_index, [], commit=0, term=leader.raft.raftCurrentTerm)
     assert wait(leader, arrives(leader, beat)) == 1
+
+
+def test_a_learner_that_is_up_to_date_gets_every_second_heartbeat_but_every_entry(leader: Alone) -> None:
+    leader.exchange.link("n9", up=True)
+    leader.say("n9", answer(leader))
+
+    def rounds(count: int, seconds: float) -> list[str]:
+        targets = []
+        for _ in range(count):
+            leader.say("n2", answer(leader))
+            leader.exchange.sent.clear()
+            leader.tick(seconds)
+            targets += [uid for uid, message in leader.exchange.sent if isinstance(message, AppendEntries)]
+        return targets
+
+    targets = rounds(6, leader.raft.options.heartbeat_s + 0.001)
+    assert (targets.count("n2"), targets.count("n9")) == (6, 3)
+    for _ in range(2):
+        leader.raft.submit(Command(REGULAR + b"x"))
+        leader.exchange.sent.clear()
+        leader.tick()
+        assert "n9" in [uid for uid, _ in leader.exchange.sent]
