@@ -136,6 +136,8 @@ def needs_of_storage(target: Target, key: str, value: str) -> Iterator[Requireme
         disk = parse_disk(key, value)
         if disk.is_path:
             yield HOST_ACCESS
+        elif disk.volume == "cdrom":
+            yield perm("/", "Sys.Console")
         elif disk.new_volume is not None:
             yield allocates(disk.new_volume.storage)
         elif disk.volid is not None:

@@ -18,7 +18,7 @@ OWN = "local:100/vm-100-disk-0.raw"
 EXPECTED = {
     "vm": {
         "VM.Config.CPU": "cores cpu cpulimit cpuunits numa smp sockets vcpus +affinity +hugepages +keephugepages",
-        "VM.Config.Memory": "memory balloon shares",
+        "VM.Config.Memory": "memory balloon shares allow-ksm",
         "VM.Config.HWType": "acpi hotplug kvm machine scsihw smbios1 tablet vga watchdog audio0 rng0 serial usb hostpci "
                             "+arch +spice_enhancements",
         "VM.Config.Options": "agent autostart bios description keyboard localtime migrate_downtime migrate_speed name "
@@ -109,6 +109,12 @@ def test_host_access_needs_sys_modify_and_a_privilege_on_the_guest(kind, key, va
 def test_deleting_the_user_namespace_or_an_invalid_value_needs_sys_modify(kind, current, key):
     assert is_allowed(kind, {}, PRIVILEGES, ["Sys.Modify"], current, [key])
     assert not is_allowed(kind, {}, PRIVILEGES, [], current, [key])
+
+
+@pytest.mark.parametrize("value", ["cdrom,media=cdrom", "cdrom", "media=cdrom,file=cdrom"])
+def test_the_drive_of_the_host_needs_sys_console(value):
+    assert is_allowed("vm", {"ide2": value}, PRIVILEGES, ["Sys.Console"])
+    assert not is_allowed("vm", {"ide2": value}, PRIVILEGES, PRIVILEGES - {"Sys.Console"})
 
 
 def test_a_bridge_name_cannot_leave_its_acl_path():
