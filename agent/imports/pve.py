@@ -1,9 +1,11 @@
-"""Pure planning of the import of a copy of Proxmox VE's /etc/pve. Existing entries are never replaced."""
+"""Pure planning of the import of a copy of Proxmox VE's /etc/pve. Existing entries are never replaced, but pools
+gain members.
+"""
 
 import contextlib
 import re
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from agent.access.authn import secret_files
 from agent.firewall.files import check_import
@@ -247,6 +249,7 @@ def _merged(item: Item, content: bytes, cluster: Cluster) -> bytes:
         item.warnings.append("takes effect immediately on all nodes; check that it allows your access")
     if item.path == USER_CFG:
         item.warnings += _gaining_roles(UserConfig.parse(content))
+        before = _with_pool_members(item, before, UserConfig.parse(content))
     if item.path in _LINE_FILES:
         return _merged_lines(item, before, content)
     if before and before != content:
@@ -266,6 +269,20 @@ def _gaining_roles(config: UserConfig) -> list[str]:
         for name, privileges in sorted(roles.items())
         if "Sys.Modify" in privileges
     ]
+
+
+def _with_pool_members(item: Item, before: bytes, imported: UserConfig) -> bytes:
+    """Add the imported members to the pools that this cluster already has, so that their ACLs and quotas cover them."""
+    config = UserConfig.parse(before)
+    assigned = {vmid for pool in config.pools.values() for vmid in pool.guests}
+    grown = []
+    for name in sorted(config.pools.keys() & imported.pools.keys()):
+        pool = config.pools[name]
+        guests, storages = imported.pools[name].guests - assigned, imported.pools[name].storages - pool.storages
+        if added := [*map(str, sorted(guests)), *sorted(storages)]:
+            item.warnings.append(f"adding {', '.join(added)} to this cluster's pool {name}")
+            grown.append(replace(pool, guests=pool.guests | guests, storages=pool.storages | storages))
+    return config.with_items(grown).to_bytes() if grown else before
 
 
 def _merged_lines(item: Item, before: bytes, content: bytes) -> bytes:

@@ -4,7 +4,7 @@
 
 import asyncio
 from contextlib import suppress
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from typing import Any
 
 from agent.doctor.config_files import check_file
@@ -88,11 +88,13 @@ class ImportService(NodeRpcService, rpc.ImportServiceServicer):
                 raise StaleVersion("the configuration changed during the import", remedy="try again")
             return writes
 
-        applies = not request.dry_run and not any(item.conflicts for item in items)
-        if applies:
-            if any(path.startswith("sdn/") for path in writes):
-                await lock.require(self._host.store, "")
-            await transaction.change(self._host.quotas, tuple(writes), write, reason="import from Proxmox VE")
+        has_conflicts = any(item.conflicts for item in items)
+        applies = not request.dry_run and not has_conflicts
+        if applies and any(path.startswith("sdn/") for path in writes):
+            await lock.require(self._host.store, "")
+        if not has_conflicts:
+            quotas = replace(self._host.quotas, is_dry_run=request.dry_run)
+            await transaction.change(quotas, tuple(writes), write, reason="import from Proxmox VE")
         return pb.ImportPveConfigResponse(
             items=[pb.ImportItem(**asdict(item)) for item in items], paths=writes, applied=applies
         )

@@ -52,6 +52,14 @@ def test_roles_that_gain_access_to_the_host_are_reported():
     ]
 
 
+def test_an_existing_pool_gains_the_imported_members():
+    copy = {"user.cfg": b"pool:web:Theirs:100,101,107:nfs:\n"}
+    writes, (item,) = plan_import(copy, Cluster({"user.cfg": b"pool:web:Ours:105::\npool:db::107::\n"}, ["n1"], {}))
+    assert writes == {"user.cfg": b"pool:web:Ours:100,101,105:nfs:\npool:db::107::\n"}
+    assert "adding 100, 101, nfs to this cluster's pool web" in item.warnings
+    assert plan_import(copy, Cluster(writes, ["n1"], {}))[0] == {}
+
+
 def test_repeating_an_import_changes_nothing():
     writes, items = plan(plan()[0])
     assert writes == {} and not any(item.conflicts for item in items.values())

@@ -107,15 +107,19 @@ async def test_a_manifest_cannot_fill_the_user_file(site, monkeypatch):
 
 
 async def test_an_import_over_the_quota_writes_nothing(site):
-    site.put("user.cfg", "pool:team::100,101,102,150::\n")
+    site.put("user.cfg", "pool:team::100,101,102::\n")
     service = ImportService(SimpleNamespace(context=site.context, guests=SimpleNamespace(host=site.host)))
     request = ImportPveConfigRequest(
         files={f"nodes/n1/qemu-server/{vmid}.conf": b"memory: 16\n" for vmid in (150, 151)}
+        | {"user.cfg": b"pool:team::150::\n"}
     )
     before = dict(site.store.entries)
     with calling_as(Caller(CallerKind.user, TOKEN)):
-        with pytest.raises(QuotaExceeded, match="guests: 3 used, 3 allowed"):
-            await service.ImportPveConfig(request, None)
+        for request.dry_run in (True, False):
+            with pytest.raises(QuotaExceeded, match="guests: 3 used, 3 allowed"):
+                await service.ImportPveConfig(request, None)
         assert site.store.entries == before
         site.put("quotas.cfg", "team: guests=4\n")
+        await service.ImportPveConfig(ImportPveConfigRequest(files=request.files, dry_run=True), None)
+        assert "nodes/n1/qemu-server/150.conf" not in site.store.entries
         assert (await service.ImportPveConfig(request, None)).applied
