@@ -15,6 +15,7 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from agent.pki import join_token
 from agent.pki.certificates import fingerprint, parse_address, sign_node
 from agent.pki.join_token import StoredToken
+from kvorum.config.quotas import QUOTAS_CFG
 from kvorum.errors import AlreadyExists, KvorumError, Locked, NotFound, Refused, StaleVersion
 from kvorum.ids import parse_node_name, parse_node_uid
 from kvorum.v1 import replica_pb2, store_pb2
@@ -76,6 +77,7 @@ async def admit(
     request: bytes,
     witness: bool = False,
     supported_log_format: int = 0,
+    enforces_quotas: bool = False,
 ) -> tuple[bytes, bytes, MembershipView]:
     """Admit a node and return its certificate, the CA certificate and the current membership view.
 
@@ -89,6 +91,8 @@ async def admit(
     view = await core.membership.refresh()
     require_quorum(view)
     require_compatible(view, name, supported_log_format)
+    if not (enforces_quotas or witness):
+        await _require_no_quotas(core, name)
     _require_new(view, name=name, address=address, uid=uid)
     entry = await core.clusterfs.read(join_token.entry_path(token_id), linearizable=True)
     if entry is None:
@@ -116,6 +120,15 @@ def require_compatible(view: MembershipView, name: str, supported_log_format: in
     if supported < view.log_format:
         raise Refused(
             f"node {name} reads log format {supported}, but the cluster writes format {view.log_format}",
+            remedy=f"upgrade Kvorum on {name}, then join again with the same token",
+        )
+
+
+async def _require_no_quotas(core: MembershipContext, name: str) -> None:
+    entry = await core.clusterfs.read(QUOTAS_CFG, linearizable=True)
+    if entry is not None and entry.content.strip():
+        raise Refused(
+            f"node {name} runs an older release that does not enforce this cluster's pool quotas",
             remedy=f"upgrade Kvorum on {name}, then join again with the same token",
         )
 

@@ -88,6 +88,7 @@ async def join_cluster(
             uid=uid,
             witness=witness,
             supported_log_format=(await core.membership.refresh()).supported_log_format,
+            enforces_quotas=True,
         )
         answer = await _admitted(endpoint, token, ca, request)
         certificate = answer.certificate.encode()

@@ -68,6 +68,7 @@ class ClusterService(cluster_pb2_grpc.ClusterServiceServicer):
             request=request.certificate_signing_request.encode(),
             witness=request.witness,
             supported_log_format=request.supported_log_format,
+            enforces_quotas=request.enforces_quotas,
         )
         new = pb.Node(
             name=f"nodes/{request.node_name}", uid=request.uid, address=request.address, witness=request.witness

@@ -63,6 +63,21 @@ async def test_a_second_node_joins_by_a_token(world: Any) -> None:
         assert status.cluster_name == "test"
 
 
+async def test_a_node_that_would_ignore_quotas_cannot_join(world: Any, raises: Any, monkeypatch: Any) -> None:
+    first, second = await found(world), await world.node()
+    await first.files.WriteEntry(store_pb2.WriteEntryRequest(path="quotas.cfg", content=b"web: guests=1\n"))
+    token, admitted = await token_of(first), membership_join._admitted
+
+    async def as_older_release(endpoint: Any, token: Any, ca: Any, request: Any) -> Any:
+        older = pb.AdmitNodeRequest(**{field.name: value for field, value in request.ListFields() if field.number <= 6})
+        return await admitted(endpoint, token, ca, older)
+
+    with monkeypatch.context() as patched, raises(errors.Refused, "does not enforce"):
+        patched.setattr(membership_join, "_admitted", as_older_release)
+        await join(world, first, second, token)
+    assert (await join(world, first, second, token)).name == "nodes/n2"
+
+
 async def test_a_used_token_is_refused(world: Any, raises: Any) -> None:
     first = await found(world)
     token = await token_of(first)
