@@ -146,4 +146,7 @@ has "$(ha-manager config)" $'^\tmax_restart 2$'
 has "$(ha-manager status)" '^quorum OK$'
 ha-manager remove vm:310
 qm destroy 310
+ha-manager groupadd prefer -nodes n1:2,n2 -nofailback
+has "$(ha-manager groupconfig)" '^group: prefer$'
+ha-manager groupremove prefer
 """

@@ -170,6 +170,7 @@ def test_the_api_user_tutorial_gives_a_token_with_the_role(lab):
     assert set(granted) == {"VM.Allocate", "VM.Audit", "VM.Clone"}
 
 
+@pytest.mark.soak
 def test_the_commands_of_community_scripts_create_a_container(lab, client):
     run_script(lab.node("n1"), shell_scripts.CONTAINER)
     config = client.guests.get(777).config

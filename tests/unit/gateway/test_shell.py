@@ -21,7 +21,7 @@ from kvorum.cli.session import Session
 from kvorum.cli.setup import aliases
 from kvorum.client.endpoint import Endpoint
 from kvorum.errors import NotFound
-from kvorum.v1 import cluster_pb2, guest_pb2, task_pb2
+from kvorum.v1 import cluster_pb2, guest_agent_pb2, guest_pb2, imports_pb2, task_pb2
 
 from support.gateway_agent import TOKEN, UPID, FakeAgent
 
@@ -229,3 +229,26 @@ async def test_passwords_and_key_files_reach_the_agent_but_not_the_output(agent,
 async def test_a_size_without_a_unit_is_bytes_unless_it_can_only_mean_gib(agent, size, size_bytes):
     await agent.run(f"qm resize 100 scsi0 {size}")
     assert agent.requests("ResizeDisk")[0].size_bytes == size_bytes
+
+
+async def test_pveam_lists_the_template_in_column_2_and_downloads_it(agent):
+    name = "debian-13-standard_13.1-2_amd64.tar.zst"
+    agent.replies["ListImages"] = imports_pb2.ListImagesResponse(
+        images=[imports_pb2.Image(name=name, content="vztmpl")]
+    )
+    assert (await agent.run("pveam available -section system")).stdout.split() == ["system", name, "amd64"]
+    assert (await agent.run("pveam available -section mail")).stdout == ""
+    assert (await agent.run("pveam update")).stdout == "update successful\n"
+    await agent.run(f"pveam download local {name}")
+    assert [(one.node, one.storage, one.image) for one in agent.requests("FetchImage")] == [("nodes/n1", "local", name)]
+
+
+async def test_guest_exec_waits_for_the_program_and_prints_its_status(agent):
+    states = [guest_agent_pb2.GetGuestExecutionResponse(exited=True, exit_code=3, output=b"hi"), None]
+    agent.replies["ExecuteInGuest"] = guest_agent_pb2.ExecuteInGuestResponse(pid=7)
+    agent.replies["GetGuestExecution"] = lambda _: states.pop()
+    found = await agent.run("qm guest exec 100 --pass-stdin 1 -- sh -c cat", stdin="hi")
+    assert json.loads(found.stdout) == {"exited": 1, "exitcode": 3, "out-data": "hi"}
+    assert [(list(one.command), one.input) for one in agent.requests("ExecuteInGuest")] == [
+        (["sh", "-c", "cat"], b"hi")
+    ]
