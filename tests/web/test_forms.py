@@ -4,9 +4,9 @@ import re
 
 import pytest
 from playwright.sync_api import expect
-from web_guests import fill_wizard
+from web_guests import create_container, fill_wizard
 
-from kvorum.v1.guest_pb2 import GUEST_KIND_CONTAINER, GUEST_KIND_VM
+from kvorum.v1.guest_pb2 import GUEST_KIND_VM
 
 NIC = "virtio=02:00:00:00:07:00,bridge=vmbr0,tag=20"
 
@@ -95,8 +95,7 @@ def test_restore_names_the_guest_that_it_overwrites(ui, api, client, new_vm):
 
 
 def test_unprivileged_cannot_be_switched(ui, api, client):
-    config = {"unprivileged": "1", "rootfs": "shared:0.01"}
-    client.tasks.wait(client.guests.create(704, GUEST_KIND_CONTAINER, config, node="n1"))
+    create_container(client, 704, unprivileged="1", rootfs="shared:0.05")
     ui.go("guest/704/options")
     expect(ui.row("Unprivileged").get_by_role("button")).to_be_disabled()
     with pytest.raises(Exception, match="wrong owners"):
@@ -104,20 +103,16 @@ def test_unprivileged_cannot_be_switched(ui, api, client):
     client.tasks.wait(client.guests.delete(704))
 
 
-def test_free_space_is_the_available_space(ui):
-    def reserve(route):
-        """Give the storages reserved blocks, which are neither used nor available."""
-        body = route.fetch().json()
-        for row in body["data"]:
-            if row["type"] == "storage":
-                assert 0 < row["avail"] <= row["maxdisk"] - row["disk"] or row["status"] != "available"
-                row |= {"maxdisk": 300 * 2**30, "disk": 80 * 2**30, "avail": 70 * 2**30}
-        route.fulfill(json=body)
-
-    ui.page.route("**/cluster/resources*", reserve)
+def test_free_space_is_the_available_space(ui, api):
+    rows = api.cluster.resources.get()
+    shared = next(row for row in rows if row["id"] == "storage/n1/shared")
+    assert 0 < shared["avail"] <= shared["maxdisk"] - shared["disk"]
+    # Reserved blocks are neither used nor available.
+    shared |= {"maxdisk": 300 * 2**30, "disk": 80 * 2**30, "avail": 70 * 2**30}
+    ui.page.route("**/cluster/resources*", lambda route: route.fulfill(json={"success": 1, "data": rows}))
     ui.page.reload()
     ui.menu("Create", "Virtual machine")
-    fill_wizard(ui, {}, {})
+    fill_wizard(ui, {"Node": "n1"}, {})
     expect(ui.field("Storage")).to_contain_text("shared (70 GiB free)")
     ui.page.unroute_all(behavior="ignoreErrors")
 
@@ -169,12 +164,8 @@ def test_the_wizard_finds_an_iso_on_another_node_and_avoids_maintenance(ui, api,
     ui.click("Discard")
     api.nodes("n1").storage("local").content("local:iso/installer.iso").delete()
 
-    def in_maintenance(route):
-        body = route.fetch().json()
-        body["data"]["nodes"] = [{"name": "nodes/n1", "maintenance": 1}]
-        route.fulfill(json=body)
-
-    ui.page.route("**/cluster/ha/status/details*", in_maintenance)
+    status = api.cluster.ha.status.details.get() | {"nodes": [{"name": "nodes/n1", "maintenance": 1}]}
+    ui.page.route("**/cluster/ha/status/details*", lambda route: route.fulfill(json={"success": 1, "data": status}))
     ui.menu("Create", "Virtual machine")
     expect(ui.field("Node")).to_contain_text("n1 (in maintenance)")
     expect(ui.field("Node")).not_to_have_value("n1")

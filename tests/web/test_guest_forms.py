@@ -33,7 +33,10 @@ def vm(client, api):
 
 
 class Forms:
-    """Submits a form, and compares the guest's options with patterns. None stands for an absent option."""
+    """Submits a form, and compares the guest's options with patterns.
+
+    Each comma-separated part of a pattern must match a property of the option. None stands for an absent option.
+    """
 
     def __init__(self, ui, guest):
         self.ui, self.guest = ui, guest
@@ -41,7 +44,11 @@ class Forms:
     def check(self, **patterns):
         config = self.guest.config.get()
         for key, pattern in patterns.items():
-            assert key not in config if pattern is None else re.fullmatch(pattern, str(config.get(key))), (key, config)
+            if pattern is None:
+                assert key not in config
+                continue
+            for part in pattern.split(","):
+                assert any(re.fullmatch(part, one) for one in str(config[key]).split(",")), f"{key}: {config[key]}"
 
     def add(self, item, values=None, /, **patterns):
         self.ui.add(("Add", item), values)
@@ -65,16 +72,15 @@ def test_vm_devices(ui, vm):
     forms.edit("Display", {"Display": "qxl", "Video memory (MiB)": 32}, vga="qxl,memory=32")
     forms.edit("SCSI controller", {"SCSI controller": "virtio-scsi-single"}, scsihw="virtio-scsi-single")
     nic = {"VLAN tag": 7, "Advanced": True, "Multiqueue": 2, "Rate limit (MB/s)": 1.5}
-    forms.add(
-        "Network device", nic, net1="virtio=.{17},bridge=vmbr0,(?=.*tag=7)(?=.*queues=2)(?=.*rate=1.5).*firewall=1.*"
-    )
-    forms.edit("Network device (net1)", {"Model": "e1000", "VLAN tag": ""}, net1="e1000=(?!.*tag).*")
+    forms.add("Network device", nic, net1="virtio=.{17},bridge=vmbr0,tag=7,queues=2,rate=1.5,firewall=1")
+    forms.edit("Network device (net1)", {"Model": "e1000", "VLAN tag": ""}, net1="e1000=.{17},queues=2")
+    assert "tag=" not in vm.config.get()["net1"]
     forms.add("CD/DVD drive", sata0="none,media=cdrom")
     forms.add("Serial port", serial0="socket")
     forms.add("Random number generator", rng0="/dev/urandom")
     forms.add("Audio device", audio0="device=ich9-intel-hda,driver=none")
     forms.add("Watchdog", {"Action on expiry": "poweroff"}, watchdog="i6300esb,action=poweroff")
-    forms.add("USB device", {"Choose from a list": "spice"}, usb0="spice")
+    forms.add("USB device", {"Choose from a list": "spice"}, usb0="host=spice")
     forms.add(
         "PCI device",
         {"Or a host device": "0000:7f:00.0", "PCI Express (Q35 only)": True},
@@ -87,19 +93,19 @@ def test_vm_disks(ui, vm, image):
     forms = Forms(ui, vm)
     ui.go("guest/710/hardware")
     disk = {"Size (GiB)": 0.01, "Format": "raw", "Advanced": True, "Cache": "writeback", "SSD emulation": True}
-    forms.add("Disk", disk, scsi1=r"shared:710/\S+\.raw,cache=writeback,discard=on,.*ssd=1.*")
-    forms.add("Disk from an image", {"Disk image": IMAGE, "Bus": "virtio"}, virtio0="shared:710/.*size=1M")
-    forms.add("EFI disk", efidisk0="shared:710/.*pre-enrolled-keys=1.*")
-    forms.add("TPM", tpmstate0="shared:710/.*version=v2.0")
+    forms.add("Disk", disk, scsi1=r"shared:710/\S+\.raw,cache=writeback,discard=on,ssd=1")
+    forms.add("Disk from an image", {"Disk image": IMAGE, "Bus": "virtio"}, virtio0="shared:710/.*,size=1M")
+    forms.add("EFI disk", efidisk0="shared:710/.*,pre-enrolled-keys=1")
+    forms.add("TPM", tpmstate0="shared:710/.*,version=v2.0")
     forms.edit(
         "Disk (scsi1)",
         {"Include in backups": False, "Advanced": True, "Read limit (MB/s)": 2.5},
-        scsi1=".*backup=0.*mbps_rd=2.5.*",
+        scsi1="backup=0,mbps_rd=2.5",
     )
     expect(ui.row("scsi1")).to_contain_text("Not in backups")
-    forms.edit("Disk (virtio0)", {"Size to add (GiB)": 0.5}, "Resize", virtio0=".*size=513M")
+    forms.edit("Disk (virtio0)", {"Size to add (GiB)": 0.5}, "Resize", virtio0="size=513M")
     move = {"Storage": "local", "Format": "qcow2", "Delete the original afterwards": True}
-    forms.edit("Disk (scsi1)", move, "Move to another storage", scsi1=r"local:710/\S+\.qcow2,.*", unused0=None)
+    forms.edit("Disk (scsi1)", move, "Move to another storage", scsi1=r"local:710/\S+\.qcow2,backup=0", unused0=None)
     forms.edit("Disk (scsi1)", {}, "Detach", scsi1=None, unused0="local:710/.*")
     forms.edit("Unused disk", {"Bus": "sata"}, "Attach", sata0="local:710/.*", unused0=None)
     forms.edit("Disk (sata0)", {}, "Detach", unused0="local:710/.*")
@@ -111,7 +117,7 @@ def test_vm_disks(ui, vm, image):
     expect(ui.row("scsi0")).to_contain_text(f"scsi0: {vm.config.get()['scsi0']}")
 
 
-def test_vm_options_and_cloud_init(ui, vm):
+def test_vm_options_and_cloud_init(ui, vm, lab):
     forms = Forms(ui, vm)
     vm.config.put(boot="nc", bootdisk="scsi0", keyboard="de")
     ui.go("guest/710/options")
@@ -145,9 +151,13 @@ def test_vm_options_and_cloud_init(ui, vm):
     address = {"IPv4 address": "192.0.2.10/24", "IPv4 gateway": "192.0.2.1", "IPv6 address": "2001:db8::10/64"}
     forms.edit("IP configuration", address, ipconfig0="ip=192.0.2.10/24,gw=192.0.2.1,ip6=2001:db8::10/64")
     forms.edit("Upgrade packages", {"Upgrade packages": False}, ciupgrade="0")
+    snippet = lab.node("n1").layout.disk / "var/lib/vz/snippets/u.yaml"
+    snippet.parent.mkdir(exist_ok=True)
+    snippet.write_text("#cloud-config\n")
     forms.edit(
         "Custom snippets", {"Custom snippets": "user=local:snippets/u.yaml"}, cicustom="user=local:snippets/u.yaml"
     )
+    snippet.unlink()
 
 
 def test_container(ui, api, client):
@@ -156,14 +166,14 @@ def test_container(ui, api, client):
     ui.go("guest/711/hardware")
     forms.edit("Memory", {"Memory (MiB)": 128, "Swap (MiB)": 0}, memory="128", swap="0")
     forms.edit("Processors", {"Cores": 1}, cores="1")
-    forms.edit("Root disk", {"Mount options": ["noatime", "nodev"]}, rootfs=".*mountoptions=noatime;nodev.*")
+    forms.edit("Root disk", {"Mount options": ["noatime", "nodev"]}, rootfs="mountoptions=noatime;nodev")
     forms.add(
         "Mount point",
         {"Size (GiB)": 0.02, "Path in the container": "/data"},
-        mp0="shared:711/(?=.*mp=/data).*backup=1.*",
+        mp0="shared:711/.*,mp=/data,backup=1",
     )
-    forms.edit("Mount point", {"Read-only": True}, mp0=".*ro=1.*")
-    forms.add("Network device", {"IPv4 address": "dhcp"}, net0="(?=.*name=eth0)(?=.*firewall=1).*ip=dhcp.*")
+    forms.edit("Mount point", {"Read-only": True}, mp0="ro=1")
+    forms.add("Network device", {"IPv4 address": "dhcp"}, net0="name=eth0,firewall=1,ip=dhcp")
     forms.add("Host device", {"Path": "/dev/null"}, dev0="/dev/null")
     ui.go("guest/711/options")
     forms.edit("Hostname", {"Hostname": "box"}, hostname="box")
@@ -197,8 +207,8 @@ def test_wizards(ui, api, client, image):
     expect(ui.dialog).to_contain_text("cannot fail over while it has a disk or ISO image on local")
     ui.submit()
     Forms(ui, api.nodes("n1").qemu(712)).check(
-        scsi0="shared:712/(?=.*size=1M).*ssd=1.*",
-        scsi1=r"local:712/\S+\.raw,cache=writeback.*",
+        scsi0="shared:712/.*,size=1M,ssd=1",
+        scsi1=r"local:712/\S+\.raw,cache=writeback",
         boot="order=scsi0;ide2;net0",
     )
     ui.wait_for("async () => (await fetch('/api2/extjs/cluster/ha/resources/vm:712').then(r => r.json())).success")
@@ -213,7 +223,7 @@ def test_wizards(ui, api, client, image):
     )
     expect(ui.dialog).not_to_contain_text("secret-word")
     ui.submit()
-    Forms(ui, api.nodes("n1").lxc(713)).check(tags="web", net0="(?=.*firewall=1).*ip=192.0.2.5/24.*")
+    Forms(ui, api.nodes("n1").lxc(713)).check(tags="web", net0="firewall=1,ip=192.0.2.5/24")
     client.tasks.wait(client.guests.delete(713))
 
 

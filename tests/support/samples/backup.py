@@ -17,6 +17,7 @@ ANSWERS = {
 }
 PARAMETERS = {
     "POST /nodes/{node}/vzdump": {"vmid": "100"},
+    "GET /cluster/jobs/schedule-analyze": {"schedule": "21:00"},
     "GET /nodes/{node}/vzdump/extractconfig": {"volume": ARCHIVE},
     "POST /nodes/{node}/vzdump/restore-test": {"volume": ARCHIVE},
     "PUT /nodes/{node}/storage/{storage}/content/{volume...}": {"volume": ARCHIVE},

@@ -1,8 +1,8 @@
 import { CircuitBoard, Cpu, Database, MemoryStick, Microchip, Monitor, Plus } from "lucide-preact";
-import { type Guest, get, put, url } from "@/api";
+import { type Guest, put } from "@/api";
 import { compareText } from "@/lib/format";
 import { guestLabel } from "@/state";
-import { type Action, confirmAction, type Field, Menu, type Option, openForm } from "@/ui";
+import { type Action, confirmAction, type Field, Menu, openForm } from "@/ui";
 import {
   blocked,
   type Config,
@@ -14,7 +14,7 @@ import {
   withDevice,
   withErrorKeys,
 } from "./config";
-import { asSentence, describeCpu, describeMemory, describeOption, machineText } from "./describe";
+import { asSentence, describeCpu, describeMemory, describeOption } from "./describe";
 import { DEVICES, type Device, deviceOf } from "./devices";
 import { addCloudInitDrive, addDisk, addEfiDisk, addTpm, attachDisk, diskActions, importDisk } from "./disks";
 import * as shared from "./fields";
@@ -33,13 +33,6 @@ const CPU_LIMITS: Field[] = [
   { name: "cpuunits", label: "CPU weight", type: "number", min: 0, placeholder: "100", advanced: true },
 ];
 
-/** List the chipsets, and then their versions in the node's QEMU. */
-async function machineOptions(node: string): Promise<Option[]> {
-  const versions = await get<{ id: string }[]>(url`/nodes/${node}/capabilities/qemu/machines`).catch(() => []);
-  const ids = versions.map(({ id }) => id).sort((a, b) => compareText(b, a));
-  return [...Object.keys(shared.CHIPSETS), ...ids].map((id) => ({ value: id, label: machineText(id) }));
-}
-
 function fixedHardware(guest: Guest): Setting[] {
   const { MEMORY, CORES } = shared;
   const memory = { label: "Memory", icon: MemoryStick, privilege: "VM.Config.Memory", describe: describeMemory };
@@ -57,8 +50,7 @@ function fixedHardware(guest: Guest): Setting[] {
   const machine: Field = {
     ...shared.MACHINE,
     type: "text",
-    options: () => machineOptions(guest.node),
-    hint: "A version, such as pc-q35-7.2, keeps the virtual hardware the same after an upgrade.",
+    hint: "To keep the virtual hardware the same after upgrades, name a version, such as pc-q35-7.2 or pc-i440fx-7.2.",
   };
   return [
     { ...memory, fields: [{ ...MEMORY, name: "memory.current", placeholder: "512" }, shared.BALLOON, shared.SHARES] },

@@ -85,7 +85,7 @@ export function bootOrder(config: Config): string[] {
   const { order, legacy = "cd" } = parseOption("boot", config.boot);
   if (order !== undefined) return splitList(order);
   const keys = Object.keys(config).filter((key) => config[key] !== undefined);
-  const drives = keys.filter((key) => DRIVE_KEY.test(key));
+  const drives = keys.filter((key) => DRIVE_KEY.test(key)).sort();
   const cdroms = drives.filter((key) => String(config[key]).includes("media=cdrom"));
   const byLetter: Record<string, string[]> = {
     c: config.bootdisk ? [String(config.bootdisk)] : drives.filter((key) => !cdroms.includes(key)).slice(0, 1),

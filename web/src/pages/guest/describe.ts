@@ -20,6 +20,7 @@ const LABELS: Record<string, string> = {
   balloon: "Minimum memory",
   bios: "Firmware",
   boot: "Boot order",
+  cicustom: "Custom snippets",
   cipassword: "Cloud-init password",
   ciuser: "Cloud-init user",
   cmode: "Console mode",
@@ -44,7 +45,7 @@ const LABELS: Record<string, string> = {
   vmgenid: "Generation ID",
 };
 const FLAGS = /^(acpi|ciupgrade|kvm|localtime|numa|onboot|protection|tablet|template|unprivileged)$/;
-const HAS_PROPERTIES = /^(audio|autosnapshot|dev|features|hostpci|ipconfig|rng|smbios|startup|usb|watchdog)$/;
+const HAS_PROPERTIES = /^(audio|autosnapshot|cicustom|dev|features|hostpci|ipconfig|rng|smbios|startup|usb|watchdog)$/;
 const SELECTS = [FIRMWARE, OS_TYPE, SCSI_CONTROLLER];
 
 /** The chips of a switch when it is on and when it is off. "" is the default, which needs none. */

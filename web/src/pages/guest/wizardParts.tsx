@@ -100,8 +100,8 @@ export function plannedDisks(values: Values): { disk: string; key: string; value
 
 function fieldsOfDisk(disk: string, index: number): Field[] {
   const isShown = (values: Values) => !index || values[`${disk}.added`];
-  const source = { ...importField(), placeholder: "None: create an empty disk", advanced: true };
-  const fields = [...newDiskFields(), source].map(
+  const source = { ...importField(), placeholder: "None: create an empty disk", advanced: index > 0 };
+  const fields = [source, ...newDiskFields()].map(
     (field): Field => ({
       ...field,
       ...(field.name === "size" && (index ? { min: 0.001 } : { hint: "0 creates no disk." })),
