@@ -60,6 +60,10 @@ function FormDialog<Response>({ form, loaded, close }: { form: Form<Response>; l
   const element = useRef<HTMLFormElement>(null);
   const focus = (selector: string) => element.current?.querySelector<HTMLElement>(selector)?.focus();
   useLayoutEffect(() => focus(step === REVIEW_STEP ? "[type=submit]" : ".wizard .field:not([hidden]) [name]"), [step]);
+  // On a phone, the steps are wider than the dialog.
+  useLayoutEffect(() => {
+    element.current?.querySelector("[aria-current=step]")?.scrollIntoView({ block: "nearest", inline: "center" });
+  }, [step]);
   useLayoutEffect(() => focus("[aria-invalid=true]:not(fieldset), [aria-invalid=true] input"), [state.rejections]);
 
   const secrets = fields.filter((field) => field.secret || field.type === "password").map((field) => field.name);
