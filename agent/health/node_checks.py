@@ -48,6 +48,8 @@ class GuestCheck(Check):
         self._changed: set[Vmid] | None = None
         # When each guest was last seen to start, in monotonic time.
         self._started_s: dict[Vmid, float] = {}
+        # The guests that were seen running here. libvirt also reports a failed start as a crash.
+        self._ran: set[Vmid] = set()
         self._listed: set[Vmid] = set()
 
     def on_event(self, event: ClusterEvent) -> None:
@@ -55,9 +57,12 @@ class GuestCheck(Check):
             vmid = Vmid(int(event.subject))
             if event.details.get("before") == "stopped":
                 self._started_s[vmid] = time.monotonic()
+                self._ran.add(vmid)
+            elif "before" in event.details:
+                self._ran.add(vmid)
             elif event.action in ("moved", "deleted", "created"):
                 self._started_s.pop(vmid, None)
-                self._host.vm_exits.pop(vmid, None)
+                self._ran.discard(vmid)
             if self._changed is not None:
                 self._changed.add(vmid)
             self.wake.set()
@@ -80,14 +85,18 @@ class GuestCheck(Check):
             if seen.state is RunState.paused:
                 # Its lock decides whether that is a problem.
                 self._listed.add(file.vmid)
+            if seen.reason == "prelaunch" and self._host.queue.holder(file.vmid) is not None:
+                continue  # it is still starting
             has_crashed = self._has_crashed(file.vmid, was_listed=file.vmid in crashed)
+            if seen.state is RunState.stopped:
+                self._ran.discard(file.vmid)
             found += filter(None, [node_rules.of_guest(file, seen, has_crashed=has_crashed)])
         # The reason of a pause can change without a change of state.
         self._changed = None if self._changed is None else self._changed | self._listed
         return Result(found, 4 * SAMPLE_S if self._listed else math.inf)
 
     def _has_crashed(self, vmid: Vmid, *, was_listed: bool) -> bool:
-        if vmid not in self._host.vm_exits:
+        if vmid not in self._ran or vmid not in self._host.vm_exits:
             return was_listed
         exit_s, is_crash = self._host.vm_exits[vmid]
         earliest_s = max(exit_s - STOP_WINDOW_S, self._started_s.get(vmid, -math.inf))
@@ -136,7 +145,7 @@ class StorageCheck(Check):
             with suppress(KvorumError, msgspec.DecodeError):
                 health, is_shared = msgspec.json.decode(values[name], type=Health), storages.options(name).is_shared
                 found += node_rules.of_storage(identity.name, name, health, previous, is_shared=is_shared)
-        return Result(found, SAMPLE_S)
+        return Result(found, 2 * SAMPLE_S)
 
 
 class ReplicaCheck(Check):

@@ -110,3 +110,7 @@ async def test_guests_are_observed_when_an_event_names_them(store):
     host.stop_requests[100] = time.monotonic()
     host.vm_exits[100] = time.monotonic(), True
     assert await after("state", "stopped") == []
+    # A start that failed.
+    host.vm_exits[100], host.stop_requests = (time.monotonic(), True), {}
+    check.reset()
+    assert await after("changed") == []
