@@ -14,7 +14,7 @@ from collections.abc import Mapping
 
 from kvorum.config import options
 from kvorum.config.guest import CONTAINER_VOLUME_KEY, VM_DISK_KEY
-from kvorum.config.properties import parse_properties, render_properties
+from kvorum.config.properties import parse_properties, render_properties, split_list
 from kvorum.config.sizes import parse_new_volume, parse_size
 from kvorum.errors import KvorumError
 from kvorum.manifest.values import Type, settings, text, yes_or_no
@@ -28,6 +28,8 @@ NO_SETTINGS = frozenset({"lock", "digest"})
 _NET_KEY = re.compile(r"net[0-9]+")
 _MAC = re.compile(r"(?:[0-9A-Fa-f]{2}:){5}[0-9A-Fa-f]{2}")
 _DEFAULT_KEY = "\0made"
+# Booleans are stored as digits.
+_FLAGS = dict.fromkeys(("on", "yes", "true"), "1") | dict.fromkeys(("off", "no", "false"), "0")
 # Size tolerance for rounding to sectors and Proxmox VE's units.
 _SIZE_TOLERANCE_BYTES = 1 << 20
 
@@ -53,8 +55,11 @@ def is_met(key: str, wanted: str, present: str | None) -> bool:
     if _NET_KEY.fullmatch(key):
         return _is_same_net(wanted, present)
     if VM_DISK_KEY.fullmatch(key) or CONTAINER_VOLUME_KEY.fullmatch(key):
-        return _is_allocated(wanted, present)
-    return False
+        return _is_same_disk(wanted, present)
+    if key == "tags":
+        return list(dict.fromkeys(split_list(wanted))) == split_list(present)
+    option = options.find("vm", key) or options.find("ct", key)
+    return option is not None and option.type == "boolean" and _FLAGS.get(wanted.lower()) == present
 
 
 def would_replace(key: str, wanted: str | None, present: str | None) -> bool:
@@ -89,25 +94,29 @@ def _with_address(wanted: str, present: str) -> str:
 
 def _net(value: str) -> tuple[str, str, dict[str, str]] | None:
     """Split `virtio=MAC,bridge=vmbr0` or `name=eth0,hwaddr=MAC` into model, MAC address and other options."""
-    parts = _parts(value)
+    parts = _comparable(value, "model")
     if parts is None:
         return None
     model, mac = parts.pop(_DEFAULT_KEY, ""), ""
     for name, part in list(parts.items()):
         if _MAC.fullmatch(part):
             mac = parts.pop(name).upper()
-            model = model if name == "hwaddr" else name
+            model = model if name in ("hwaddr", "macaddr") else name
     if parts.get("type") == "veth":  # the only type
         del parts["type"]
     return model, mac, parts
 
 
-def _is_allocated(wanted: str, present: str) -> bool:
-    asked, there = _parts(wanted), _parts(present)
+def _is_same_disk(wanted: str, present: str) -> bool:
+    asked, there = _comparable(wanted, "file", "volume"), _comparable(present, "file", "volume")
     if asked is None or there is None:
         return False
-    new = parse_new_volume(asked.pop(_DEFAULT_KEY, ""))
-    if new is None or not there.pop(_DEFAULT_KEY, "").startswith(f"{new.storage}:"):
+    new = parse_new_volume(asked.get(_DEFAULT_KEY, ""))
+    if new is None:
+        # The size of an existing volume is taken from the storage.
+        return asked | {"size": ""} == there | {"size": ""}
+    del asked[_DEFAULT_KEY]
+    if not there.pop(_DEFAULT_KEY, "").startswith(f"{new.storage}:"):
         return False
     asked.pop("format", None)  # applies only at allocation
     try:
@@ -115,6 +124,14 @@ def _is_allocated(wanted: str, present: str) -> bool:
     except KvorumError:
         return False
     return abs(has_bytes - new.size_bytes) < _SIZE_TOLERANCE_BYTES and asked == there
+
+
+def _comparable(value: str, *default_names: str) -> dict[str, str] | None:
+    """Parse a property string without regard to how its booleans and its default property are written."""
+    parts = _parts(value)
+    return parts and {
+        _DEFAULT_KEY if name in default_names else name: _FLAGS.get(part.lower(), part) for name, part in parts.items()
+    }
 
 
 def _parts(value: str) -> dict[str, str] | None:

@@ -189,6 +189,15 @@ def test_directories_are_read_and_duplicates_refused(tmp_path: Path) -> None:
         ("net0", "e1000,bridge=vmbr0", "virtio=BC:24:11:00:00:01,bridge=vmbr0", False),
         ("net0", "virtio,bridge=vmbr1", "virtio=BC:24:11:00:00:01,bridge=vmbr0", False),
         ("net0", "name=eth0,bridge=vmbr0", "name=eth0,bridge=vmbr0,hwaddr=BC:24:11:00:00:01,type=veth", True),
+        ("net0", "model=virtio,macaddr=BC:24:11:00:00:01,firewall=on", "virtio=BC:24:11:00:00:01,firewall=1", True),
+        ("ide2", "local:iso/a.iso,media=cdrom", "local:iso/a.iso,media=cdrom,size=4K", True),
+        ("ide2", "local:iso/b.iso,media=cdrom", "local:iso/a.iso,media=cdrom,size=4K", False),
+        ("scsi0", "file=local:100/vm-100-disk-0.raw,ssd=true", "local:100/vm-100-disk-0.raw,ssd=1,size=4G", True),
+        ("scsi0", "local:4,ssd=yes", "local:100/vm-100-disk-0.raw,ssd=1,size=4G", True),
+        ("tags", "a, b", "a;b", True),
+        ("tags", "a", "a;b", False),
+        ("onboot", "yes", "1", True),
+        ("name", "yes", "1", False),
     ],
 )
 def test_setting_matches_its_generated_value(key: str, wanted: str, present: str | None, expected: bool) -> None:
