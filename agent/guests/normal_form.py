@@ -3,6 +3,7 @@
 import re
 from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import replace
 
 from agent.hypervisors.kvm.domain_nics import model_and_mac
 from kvorum.config import options
@@ -70,5 +71,9 @@ async def with_volume_sizes(
             if disk.is_empty:
                 result[key] = disk.render(size=None)
             elif disk.volid and not disk.new_volume and (size := await storages.size(disk.volid)):
-                result[key] = disk.render(size=render_size(size))
+                # Packer 1.6 recognises a CD drive only if `media` comes last.
+                rest = {name: text for name, text in disk.properties.items() if name != "media"}
+                result[key] = replace(disk, properties=rest).render(
+                    size=render_size(size), media=disk.properties.get("media")
+                )
     return result

@@ -34,7 +34,14 @@ class Fence(ClusterTool):
                                      ("on", 0, "running"), ("reboot", 0, "running")):  # fmt: skip
             login, served = self.served.entrance, self.served
             options = {"ip": served.host, "ipport": served.port, "username": login.user, "password": login.password}
-            options |= {"ssl_insecure": 1, "plug": 450, "action": action, "shell_timeout": 30, "power_timeout": 60}
+            options |= {
+                "ssl_insecure": 1,
+                "pve_node_auto": 1,
+                "plug": 450,
+                "action": action,
+                "shell_timeout": 30,
+                "power_timeout": 60,
+            }
             self.run(
                 ["/usr/sbin/fence_pve"], "".join(f"{name}={value}\n" for name, value in options.items()), code=code
             )

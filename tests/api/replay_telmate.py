@@ -43,7 +43,11 @@ class Telmate(TypedClient):
             "net0": "virtio,bridge=vmbr0",
         }
         self.call("PUT", f"{vm}/config", same | devices | {"tags": "a,b", "delete": "shares,vcpus,startup"})
-        sized = {"scsi0": f"{volume},replicate=0,size=1M", "ide2": f"{devices['ide2']},size=4K", "tags": "a;b"}
+        sized = {
+            "scsi0": f"{volume},replicate=0,size=1M",
+            "ide2": "local:iso/telmate.iso,size=4K,media=cdrom",
+            "tags": "a;b",
+        }
         assert self.expect(f"{vm}/config", VM, same | sized)["net0"].startswith("virtio=")
 
         interfaces = f"{vm}/agent/network-get-interfaces"

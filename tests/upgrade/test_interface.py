@@ -15,10 +15,17 @@ from kvorum.moved import MOVED
 
 # Wrong descriptions that a later release corrected. 0.1.0 listed the options of VMs for containers and the reverse,
 # and gave two fields another type than Proxmox VE does. The record of 0.2.0 guards these routes.
+# Both returned some numbers that Proxmox VE returns as strings, which its Go clients could not decode.
+NOW_STRINGS = (
+    r"GET /nodes/{node}/network(/{iface})? returns \S+\.(mtu|netmask6|vlan-id): integer"
+    r"|GET /nodes/{node}/lxc/{vmid}/(config|interfaces) returns \S+\.(cpulimit: number|prefix: integer)"
+    r"|GET /cluster/sdn/ipams/{ipam}/status returns \S+\.vmid: integer"
+)
 CORRECTED = {
     "0.1.0": re.compile(
-        r"\w+ /nodes/{node}/(qemu|lxc)(/{vmid}/config)? (?!\|)|.* returns data\.local_disks\[\]: string"
-    )
+        r"\w+ /nodes/{node}/(qemu|lxc)(/{vmid}/config)? (?!\|)|.* returns data\.local_disks\[\]: string|" + NOW_STRINGS
+    ),
+    "0.2.0": re.compile(NOW_STRINGS),
 }
 
 

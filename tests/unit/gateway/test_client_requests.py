@@ -64,7 +64,7 @@ async def test_only_a_new_cd_drive_joins_the_boot_order(site):
     [
         (VM, "scsi0", f"file={DISK},replicate=off", f"{DISK},replicate=0,size=4K"),
         (VM, "scsi0", f"volume={DISK},size=9G,iops_rd_length=3", f"{DISK},size=4K,iops_rd_max_length=3"),
-        (VM, "ide2", f"{ISO},media=cdrom", f"{ISO},media=cdrom,size=4K"),
+        (VM, "ide2", f"{ISO},media=cdrom", f"{ISO},size=4K,media=cdrom"),
         (VM, "ide2", "none,media=cdrom,size=4K", "none,media=cdrom"),
         (VM, "net0", f"firewall=true,bridge=vmbr0,macaddr={MAC},model=e1000-82545em",
          f"e1000-82545em={MAC},bridge=vmbr0,firewall=1"),
