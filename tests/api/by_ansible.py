@@ -6,6 +6,8 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
+import requests
+
 from api.api_lab import Served
 from api.checks import NOT_BUILT, Check, Outcome
 
@@ -17,6 +19,10 @@ LISTING_S = 120
 
 def check(served: Served, programs: Path, directory: Path) -> list[Check]:
     """Requires VM 100 on n1 and container 101 on n2."""
+    job = {"id": "ansible", "schedule": "yearly", "vmid": "100", "storage": "shared"}
+    requests.post(
+        f"{served.url}/cluster/backup", job, headers=served.header, verify=False, timeout=60
+    ).raise_for_status()
     return [*play(served, programs, directory), inventory(served, programs, directory)]
 
 

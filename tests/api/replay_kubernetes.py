@@ -1,5 +1,6 @@
 """The requests of the IONOS Cluster API provider and of the Proxmox CSI plugin. Both use go-proxmox, which sends JSON."""
 
+import json
 import re
 
 from api.typed_client import TypedClient, fields, properties
@@ -93,7 +94,9 @@ class Csi(TypedClient):
         assert "pvc-a" not in str(self.get(f"{vm}/config", CONFIG))
         self.destroy(vm)
         source = f"{LOCAL}/content/{volid.partition(':')[2]}"
-        self.task("POST", source, {"target": "9999/vm-9999-snapshot-a.raw"})
+        # A copy needs root@pam, which the lab's token is not.
+        copy = ["kvorum", "api", "create", source, "target=9999/vm-9999-snapshot-a.raw", "-o", "json"]
+        self.wait(json.loads(self.served.lab.node("n1").run(copy).stdout))
         self.expect(f"{LOCAL}/content", CONTENT, {"size": 8 * 2**20}, volid="local:9999/vm-9999-snapshot-a.raw")
         self.destroy(source)
         self.destroy(f"{LOCAL}/content/9999/vm-9999-snapshot-a.raw")
