@@ -16,14 +16,13 @@ from agent.host.pipeline import Stage, run_pipeline
 from agent.storage import Storages
 from agent.storage.drivers.pbs import PbsStorage, snapshot_name
 from agent.storage.drivers.restic import ResticStorage
-from agent.tasks import TaskHandle
 from kvorum.backup_names import TIME_FORMAT, BackupName, parse_backup_name
 from kvorum.config.backup import BackupOptions
 from kvorum.errors import CommandFailed, InvalidInput, KvorumError, NotFound, QuotaExceeded, Refused
 from kvorum.ids import Volid, parse_volid
 
 from . import pbs
-from .scratch import Pipeline, Workspace, remove_scratch, scratch_path, workspace
+from .scratch import Pipeline, Workspace, remove_scratch, scratch_path
 from .vma import damaged
 
 # The names of a guest's config and firewall rules in its archive.
@@ -233,25 +232,3 @@ async def verify(storages: Storages, space: Workspace, archive: str) -> None:
     if archive_name(archive).type != "qemu":
         checks = [space.worker("relay_tar"), Stage(["tar", "--list", "--ignore-zeros", "--file=-"])]
     await run_pipeline([*await reader(storages, space, archive), *checks])
-
-
-async def verify_all(storages: Storages, handle: TaskHandle, *, storage: str, archive: str) -> None:
-    """Verify one archive, or a whole storage if `archive` is empty."""
-    if not archive and isinstance(driver := storages.driver(storage), ResticStorage):
-        handle.log(await driver.verify())
-        return
-    failures = []
-    for one in (
-        [archive]
-        if archive
-        else [v.volid for v in await storages.list(storage, "backup") if parse_backup_name(v.volid)]
-    ):
-        try:
-            async with workspace(handle) as space:
-                await verify(storages, space, one)
-            handle.log(f"{one}: OK")
-        except KvorumError as error:
-            failures.append(f"{one}: {error.message}")
-            handle.log(failures[-1])
-    if failures:
-        raise CommandFailed(f"verification failed for {len(failures)} backup(s): {failures[0]}")

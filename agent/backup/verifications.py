@@ -1,4 +1,4 @@
-"""The last verification of each backup, in `backup-results/verified/STORAGE[@NODE]/VMID.json`.
+"""Verifying backups. The last result of each is in `backup-results/verified/STORAGE[@NODE]/VMID.json`.
 
 The results are in the cluster store, because a backup storage may be read-only or have no place for them.
 """
@@ -12,12 +12,16 @@ import msgspec
 from agent.guests.context import OperationContext
 from agent.storage import Storages
 from agent.storage.driver import Verification, VolumeInfo
+from agent.storage.drivers.restic import ResticStorage
 from agent.store.edit import change, load
-from agent.tasks import warn
+from agent.tasks import TaskHandle, warn
 from kvorum.backup_names import parse_backup_name
-from kvorum.errors import KvorumError
+from kvorum.errors import CommandFailed, KvorumError
+from kvorum.ids import parse_volid
 
+from .archives import verify
 from .results import path_of
+from .scratch import workspace
 
 VERIFIED = "backup-results/verified"
 
@@ -44,7 +48,39 @@ def _by_path(context: OperationContext, storages: Storages, volumes: Iterable[Vo
     return found
 
 
-async def record(
+async def verify_all(context: OperationContext, handle: TaskHandle, *, storage: str, archive: str) -> None:
+    """Verify one archive, or a whole storage if `archive` is empty, and record the results."""
+    storages = await context.storages()
+    listed = []
+    if not archive.startswith("/"):
+        listed = [*await storages.list(parse_volid(archive, field="archive")[0] if archive else storage, "backup")]
+    chosen = [archive] if archive else [one.volid for one in listed if parse_backup_name(one.volid)]
+
+    async def record(archives: Iterable[str], *, is_ok: bool) -> None:
+        await _record(context, storages, listed, dict.fromkeys(archives, Verification(is_ok, handle.upid)))
+
+    if not archive and isinstance(driver := storages.driver(storage), ResticStorage):
+        # A failure does not say which backups are affected.
+        handle.log(await driver.verify())
+        await record(chosen, is_ok=True)
+        return
+    failures = []
+    for one in chosen:
+        try:
+            async with workspace(handle) as space:
+                await verify(storages, space, one)
+        except KvorumError as error:
+            failures.append(f"{one}: {error.message}")
+            handle.log(failures[-1])
+            await record([one], is_ok=False)
+        else:
+            handle.log(f"{one}: OK")
+            await record([one], is_ok=True)
+    if failures:
+        raise CommandFailed(f"verification failed for {len(failures)} backup(s): {failures[0]}")
+
+
+async def _record(
     context: OperationContext, storages: Storages, listed: Sequence[VolumeInfo], new: Mapping[str, Verification]
 ) -> None:
     """Store results, and drop those of the same guests' backups that are no longer `listed`. A failure is a warning."""

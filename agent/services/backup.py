@@ -23,6 +23,7 @@ from agent.backup.jobs import Scheduler
 from agent.backup.permissions import needs_of_plan, with_nic_firewalls
 from agent.backup.report import REPORT_INTERRUPTED, Report, report_interrupted
 from agent.backup.scratch import REMOVE_SCRATCH, Pipeline, Workspace, remove_scratch, workspace
+from agent.backup.verifications import verify_all
 from agent.backup.vzdump import BackupContext, BackupRun, selected_guests
 from agent.guests.context import OperationContext
 from agent.guests.inventory import GuestFile, GuestKind
@@ -218,9 +219,7 @@ class BackupService(backup_pb2_grpc.BackupServiceServicer):
     @idempotent
     @_on_node
     async def VerifyBackups(self, request: pb.VerifyBackupsRequest, context: Any) -> pb.VerifyBackupsResponse:
-        work = partial(
-            archives.verify_all, await self._host.storages(), storage=request.storage, archive=request.archive
-        )
+        work = partial(verify_all, self._host, storage=request.storage, archive=request.archive)
         return pb.VerifyBackupsResponse(task=self._start("verifybackups", "", work))
 
     @idempotent

@@ -1,0 +1,53 @@
+"""The result of a verification stays with its backup."""
+
+import subprocess
+from types import SimpleNamespace
+
+import pytest
+
+from agent.backup.verifications import verify_all, with_results
+from agent.storage import Storages
+from agent.tasks.inline import InlineHandle
+from kvorum.errors import CommandFailed, NotFound
+
+GOOD, BAD = (f"vzdump-lxc-100-2026_01_0{day}-00_00_00.tar.gz" for day in (1, 2))
+
+
+class Store(dict):
+    async def get(self, path, **options):
+        if path not in self:
+            raise NotFound(path)
+        return SimpleNamespace(content=self[path], version=1)
+
+    async def write(self, path, content, **options):
+        self[path] = content
+        return await self.get(path)
+
+
+@pytest.mark.parametrize("shared", [0, 1])
+async def test_results_are_listed_with_their_backups_and_leave_with_them(tmp_path, shared):
+    (dump := tmp_path / "dump").mkdir()
+    subprocess.run(["tar", "-czf", dump / GOOD, "-C", "/etc", "passwd"], check=True)
+    (dump / BAD).write_bytes((dump / GOOD).read_bytes()[:-20])
+    storages, store = Storages.parse(f"dir: one\n\tpath {tmp_path}\n\tcontent backup\n\tshared {shared}\n"), Store()
+
+    async def load():
+        return storages
+
+    def node(name):
+        return SimpleNamespace(store=store, node=lambda: name, storages=load)
+
+    async def states(name):
+        volumes = await with_results(node(name), storages, await storages.list("one", "backup"))
+        return [one.verification and one.verification.is_ok for one in sorted(volumes, key=lambda one: one.volid)]
+
+    assert await states("n1") == [None, None]
+    with pytest.raises(CommandFailed, match="1 backup"):
+        await verify_all(node("n1"), InlineHandle(), storage="one", archive="")
+    assert await states("n1") == [True, False]
+    # Another node's local storage has other files under the same names.
+    assert await states("n2") == ([True, False] if shared else [None, None])
+
+    (dump / BAD).unlink()
+    await verify_all(node("n1"), InlineHandle(), storage="", archive=f"one:backup/{GOOD}")
+    assert [BAD.encode() in content for content in store.values()] == [False]
