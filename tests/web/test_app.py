@@ -59,11 +59,11 @@ def test_typed_input_survives_a_lost_connection_and_an_expired_login(ui, api, ad
 def test_search_and_tree_work_by_keyboard(ui):
     keyboard = ui.page.keyboard
     keyboard.press("Control+k")
-    ui.dialog.get_by_role("combobox").press_sequentially("shared n1")
+    ui.dialog.get_by_role("combobox").press_sequentially("local n1")
     ui.check_accessibility()
     keyboard.press("Enter")
     expect(ui.header).to_contain_text("Storage on n1")
-    expect(ui.page.locator(".cursor")).to_have_text("shared")
+    expect(ui.page.locator(".cursor")).to_have_text("local")
     ui.page.get_by_role("tree").press("ArrowLeft")
     keyboard.press("Enter")
     expect(ui.header.get_by_role("heading")).to_have_text("n1")

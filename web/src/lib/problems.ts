@@ -40,7 +40,10 @@ const REPLACEMENTS: Replacement[] = [
 const LISTING = /^(network list|session list|user factors|storage (disks|options)|volume trash list)/;
 
 const WORDING: [RegExp, string][] = [
-  [/^checksum mismatch \(file change by other user\?\)[\s\S]*/, "another user changed this first; reload and try again"],
+  [
+    /^checksum mismatch \(file change by other user\?\)[\s\S]*/,
+    "another user changed this first; reload and try again",
+  ],
   [/^cluster not ready - no quorum\?[\s\S]*/, "too few nodes are online to make changes; see 'kvorum cluster status'"],
   [/ \((does not exist|already exists)\)/, ""],
   [/Permission check failed \((\/[^,]*), ([^)]+)\)/, "you need the privilege $2 on $1"],

@@ -4,7 +4,7 @@ import { isOpenIdCallback } from "@/api/login";
 import logo from "@/logo.svg";
 import { connectionError, quorate, resources, session } from "@/state";
 import { startSync } from "@/state/sync";
-import { classes, Dialog, Dialogs, Loading, Notice, Toasts } from "@/ui";
+import { ContextMenu, classes, Dialog, Dialogs, Loading, Notice, Toasts } from "@/ui";
 import { Content } from "./Content";
 import { LoginForm } from "./LoginForm";
 import { TaskPanel } from "./TaskPanel";
@@ -42,6 +42,7 @@ function Workspace() {
       <Tree onNavigate={() => setDrawerOpen(false)} />
       <main>{resources.value ? <Content /> : <Loading />}</main>
       <TaskPanel />
+      <ContextMenu />
       <Dialogs />
       <Toasts />
       {expired.value && (

@@ -1,4 +1,5 @@
 import { GuestActions } from "@/pages/guest/GuestActions";
+import { GuestNotices } from "@/pages/guest/GuestNotices";
 import { NodeActions } from "@/pages/node/NodeActions";
 import { guests, link, nodes, route, session, storages } from "@/state";
 import { Badge, Empty, Status, Tags } from "@/ui";
@@ -25,6 +26,7 @@ function GuestFrame({ vmid }: { vmid: string }) {
       props={{ guest }}
       title={guest.name}
       actions={<GuestActions guest={guest} />}
+      notice={<GuestNotices guest={guest} />}
       subtitle={
         <>
           {guest.type === "qemu" ? "Virtual machine" : "Container"} {vmid} on{" "}
@@ -34,7 +36,9 @@ function GuestFrame({ vmid }: { vmid: string }) {
       badges={
         <>
           <Status value={guest.template ? "template" : guest.status} />
-          {guest.lock && <Badge tone="warning">Locked: {guest.lock}</Badge>}
+          {guest.lock && (
+            <Badge tone="warning">{guest.lock === "suspended" ? "Hibernated" : `Locked: ${guest.lock}`}</Badge>
+          )}
           <Tags tags={guest.tags} />
         </>
       }

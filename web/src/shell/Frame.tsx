@@ -14,6 +14,8 @@ interface FrameProps<S extends Scope> {
   subtitle?: ComponentChildren;
   badges?: ComponentChildren;
   actions?: ComponentChildren;
+  /** Shown above each of the pages. */
+  notice?: ComponentChildren;
 }
 
 function LazyPage<Props extends object>({ page, props }: { page: PageOf<Props>; props: Props }) {
@@ -31,7 +33,16 @@ function LazyPage<Props extends object>({ page, props }: { page: PageOf<Props>; 
 }
 
 /** The heading, page menu and current page of one object. */
-export function Frame<S extends Scope>({ scope, ids = [], props, title, subtitle, badges, actions }: FrameProps<S>) {
+export function Frame<S extends Scope>({
+  scope,
+  ids = [],
+  props,
+  title,
+  subtitle,
+  badges,
+  actions,
+  notice,
+}: FrameProps<S>) {
   const pages = pagesFor(scope, props);
   const current = pages.find((page) => page.id === route.value[ids.length + 1]) ?? pages.at(0);
   const key = link(scope, ...ids, current?.id);
@@ -43,11 +54,9 @@ export function Frame<S extends Scope>({ scope, ids = [], props, title, subtitle
   return (
     <div class="frame">
       <div class="frame-header">
-        <div class="grow">
-          <div class="toolbar">
-            <h1>{title}</h1>
-            {badges}
-          </div>
+        <div class="grow toolbar">
+          <h1>{title}</h1>
+          {badges}
           <p class="muted">{subtitle}</p>
         </div>
         <div class="toolbar">{actions}</div>
@@ -64,6 +73,7 @@ export function Frame<S extends Scope>({ scope, ids = [], props, title, subtitle
         ))}
       </nav>
       <div class="page" key={key}>
+        {notice}
         {current && <LazyPage page={current} props={props} />}
       </div>
     </div>

@@ -1,39 +1,60 @@
 import Combobox from "@github/combobox-nav";
-import { computed } from "@preact/signals";
-import { useLayoutEffect, useRef, useState } from "preact/hooks";
-import { pagesFor } from "@/pages/registry";
-import { guests, link, nodes, resourceLink, resourceName, storages } from "@/state";
-import { Dialog, Empty, ResourceIcon, Tags } from "@/ui";
+import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
+import { type Resource, type Row, useApi } from "@/api";
+import { guests, onlineNodes, resourceLink, resourceName } from "@/state";
+import { useAddresses } from "@/state/addresses";
+import { Dialog, Empty, Loading, Name, Notice, perform, ResourceIcon, Tags } from "@/ui";
+import { findCommands, findResources, MAX_RESULTS, wordsOf } from "./search";
 
-const MAX_RESULTS = 20;
+const TYPING_PAUSE_MS = 200;
+const LOOKS_LIKE_ADDRESS = /^(\d+\.[\d.]*|[0-9a-f]*:[0-9a-f:]+)$/;
+const FIELDS: Record<string, string> = { ip: "IP", mac: "MAC", notes: "Notes", name: "Name" };
 
-const index = computed(() =>
-  [...nodes.value, ...guests.value, ...storages.value].map((resource) => ({
-    resource,
-    text: ` ${[resourceName(resource), resource.node, resource.tags, resource.pool, resource.status].join(" ")} `.toLowerCase(),
-  })),
-);
-
-/** Find the resources and pages that contain every word. Whole-word matches come first. */
-function search(query: string) {
-  const words = query.toLowerCase().split(/\s+/).filter(Boolean);
-  const matches = (text: string) => words.every((word) => text.includes(word));
-  const found = index.value.filter(({ text }) => matches(text));
-  const exact = found.filter(({ text }) => text.includes(` ${words[0]} `));
-  return {
-    resources: [...new Set([...exact, ...found])].slice(0, MAX_RESULTS).map(({ resource }) => resource),
-    pages: words.length
-      ? pagesFor("datacenter", {}).filter((page) => matches(`${page.title} ${page.id}`.toLowerCase()))
-      : [],
-  };
+/** Ask the server for guests with these addresses or notes, once the user pauses. Maps each to what matched. */
+function useServerMatches(text: string) {
+  const [query, setQuery] = useState("");
+  useEffect(() => {
+    const timer = setTimeout(() => setQuery(text), TYPING_PAUSE_MS);
+    return () => clearTimeout(timer);
+  }, [text]);
+  const [isWanted, isAddress] = [text.length > 1, LOOKS_LIKE_ADDRESS.test(text)];
+  const { data, error } = useApi<Row<"/cluster/search">[]>(
+    isWanted && query === text ? "/cluster/search" : null,
+    { query, limit: MAX_RESULTS },
+    { live: false },
+  );
+  // Addresses from DHCP are in no config.
+  const addresses = useAddresses(onlineNodes.value, isAddress);
+  const found = (data ?? []).map(({ vmid, field, text }) => ({
+    vmid,
+    value: text,
+    reason: `${FIELDS[field]}: ${text}`,
+  }));
+  for (const [vmid, list] of (isAddress && addresses) || []) {
+    const value = list.find((address) => address === text) ?? list.find((address) => address.includes(text));
+    if (value) found.push({ vmid, value, reason: `IP: ${value}` });
+  }
+  const matches = found
+    .sort((a, b) => Number(b.value === text) - Number(a.value === text))
+    .slice(0, MAX_RESULTS)
+    .flatMap(({ vmid, reason }) =>
+      guests.value.filter((guest) => guest.vmid === vmid).map((guest): [Resource, string] => [guest, reason]),
+    );
+  return { matches, error, isBusy: isWanted && ((!data && !error) || (isAddress && !addresses)) };
 }
 
 export function SearchDialog({ close }: { close: () => void }) {
   const [query, setQuery] = useState("");
   const input = useRef<HTMLInputElement>(null);
   const list = useRef<HTMLDivElement>(null);
-  const { resources, pages } = search(query);
+  const words = wordsOf(query);
+  const resources = findResources(words);
+  const commands = findCommands(words);
+  const server = useServerMatches(words.join(" "));
+  const more = [...new Map(server.matches)].filter(([guest]) => !resources.includes(guest));
+  const isEmpty = resources.length + commands.length + more.length === 0;
 
+  // Late results go at the end, so they leave the selection alone unless they are the first.
   useLayoutEffect(() => {
     if (!input.current || !list.current) return;
     const combobox = new Combobox(input.current, list.current, {
@@ -42,37 +63,50 @@ export function SearchDialog({ close }: { close: () => void }) {
     });
     combobox.start();
     return () => combobox.destroy();
-  }, [query]);
+  }, [query, isEmpty]);
 
   const option = { role: "option", tabIndex: -1, onClick: close } as const;
+  const renderResource = (resource: Resource, detail: string) => (
+    <a {...option} key={query + resource.id} id={`result-${resource.id}`} href={resourceLink(resource)}>
+      <ResourceIcon resource={resource} />
+      <Name text={resourceName(resource)} />
+      <Tags tags={resource.tags} />
+      <small class="ellipsis">{detail}</small>
+    </a>
+  );
   return (
     <Dialog title="Search" onClose={close}>
       <div class="dialog-body">
         <input
           ref={input}
           aria-label="Search"
-          placeholder="Name, ID, node, tag, pool or page"
+          placeholder="Name, ID, tag, IP, MAC, notes, page or action"
+          maxLength={200}
           value={query}
           onInput={(event) => setQuery(event.currentTarget.value)}
         />
         <div ref={list} id="search-results" role="listbox" aria-label="Results">
-          {resources.map((resource) => (
-            <a {...option} key={query + resource.id} id={`result-${resource.id}`} href={resourceLink(resource)}>
-              <ResourceIcon resource={resource} />
-              {resourceName(resource)}
-              <Tags tags={resource.tags} />
-              <small>{resource.node}</small>
+          {resources.map((resource) => renderResource(resource, resource.node))}
+          {commands.map(({ label, subject, icon: Icon, href, action }, position) => (
+            <a
+              {...option}
+              key={query + subject + label}
+              id={`result-${position}`}
+              href={href}
+              onClick={() => {
+                close();
+                if (action) perform(action);
+              }}
+            >
+              {Icon && <Icon />}
+              {label}
+              <small class="ellipsis">{subject}</small>
             </a>
           ))}
-          {pages.map((page) => (
-            <a {...option} key={query + page.id} id={`result-${page.id}`} href={link("datacenter", page.id)}>
-              <page.icon />
-              {page.title}
-              <small>Datacenter</small>
-            </a>
-          ))}
+          {more.map(([guest, reason]) => renderResource(guest, reason))}
         </div>
-        {resources.length + pages.length === 0 && <Empty>Nothing matches.</Empty>}
+        {server.error && <Notice tone="warning">{`Addresses and notes were not searched: ${server.error}`}</Notice>}
+        {isEmpty && (server.isBusy ? <Loading /> : <Empty>Nothing matches.</Empty>)}
       </div>
     </Dialog>
   );

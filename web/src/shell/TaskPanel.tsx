@@ -3,8 +3,10 @@ import { recentTasks } from "@/state";
 import { preference } from "@/state/preferences";
 import { taskFailed, taskTitle } from "@/state/tasks";
 import { Badge, TaskTable } from "@/ui";
+import { Splitter } from "./Splitter";
 
 const panel = preference<"open" | "closed">("tasks", "closed");
+const height = preference<string>("tasks.height", "140");
 
 export function TaskPanel() {
   const tasks = recentTasks.value;
@@ -12,7 +14,16 @@ export function TaskPanel() {
   const latest = tasks?.at(0);
   const open = panel.value === "open";
   return (
-    <aside class="task-panel" aria-label="Recent tasks">
+    <aside class="task-panel" aria-label="Recent tasks" style={{ "--size": `${height.value}px` }}>
+      {open && (
+        <Splitter
+          label="Height of the task list"
+          size={height}
+          edge="top"
+          min={60}
+          max={Math.round(innerHeight * 0.6)}
+        />
+      )}
       <button
         type="button"
         aria-expanded={open}
@@ -26,7 +37,7 @@ export function TaskPanel() {
         {latest && <span class="muted ellipsis">Latest: {taskTitle(latest.upid)}</span>}
         {latest?.status && taskFailed(latest.status) && <Badge tone="error">Failed</Badge>}
       </button>
-      {open && <TaskTable query={{ data: tasks }} />}
+      {open && <TaskTable compact query={{ data: tasks }} />}
     </aside>
   );
 }

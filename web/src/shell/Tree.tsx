@@ -3,11 +3,14 @@ import { ChevronRight, Lock } from "lucide-preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { link, navigate, route } from "@/state";
 import { preference } from "@/state/preferences";
-import { classes, ResourceIcon, Segmented, Tags } from "@/ui";
+import { classes, Name, openContextMenu, ResourceIcon, Segmented, Tags } from "@/ui";
 import { useVirtual } from "@/ui/useVirtual";
+import { menuOf } from "./resourceActions";
+import { Splitter } from "./Splitter";
 import { type TreeRow, treeRows, VIEWS, type View } from "./treeRows";
 
-const ROW_HEIGHT = 32;
+const ROW_HEIGHT = matchMedia("(pointer: coarse)").matches ? 36 : 26;
+const width = preference<string>("tree.width", "264");
 const view = preference<View>("tree", "nodes");
 const collapsed = signal(new Set<string>());
 const visibleRows = computed(() => treeRows(view.value, collapsed.value));
@@ -34,7 +37,9 @@ export function Tree({ onNavigate }: { onNavigate: () => void }) {
     rows.findIndex((row) => row.key === cursorKey),
   );
   const current = `${route.value.length ? link(...route.value) : link("datacenter")}/`;
-  const isSelected = (row: TreeRow) => current.startsWith(`${row.href}/`);
+  const isSelected = (row: TreeRow) =>
+    current.startsWith(`${row.href}/`) ||
+    (row.isShared === true && route.value[0] === "storage" && route.value[2] === row.label);
 
   function moveTo(index: number) {
     if (!rows[index]) return;
@@ -61,7 +66,16 @@ export function Tree({ onNavigate }: { onNavigate: () => void }) {
     else activate(row);
   }
 
+  function showMenu(event: Event, index: number) {
+    const { key, label, resource } = rows[index];
+    if (!resource && key !== "datacenter") return;
+    setCursorKey(key);
+    const element = document.getElementById(`tree-${index}`) ?? (event.currentTarget as Element);
+    openContextMenu(event, element, label, menuOf(resource));
+  }
+
   function onKeyDown(event: KeyboardEvent) {
+    if (event.key === "ContextMenu" || (event.key === "F10" && event.shiftKey)) return showMenu(event, cursor);
     const row = rows[cursor];
     const handler = {
       ArrowDown: () => moveTo(cursor + 1),
@@ -86,15 +100,17 @@ export function Tree({ onNavigate }: { onNavigate: () => void }) {
         role="treeitem"
         tabIndex={-1}
         href={target(row)}
-        class={classes(index === cursor && "cursor")}
+        class={classes(index === cursor && "cursor", row.resource?.status === "stopped" && "dimmed")}
+        aria-label={row.label}
         aria-level={row.level}
         aria-expanded={row.expanded}
         aria-selected={isSelected(row)}
         onClick={(event) => onClick(event, row)}
+        onContextMenu={(event) => showMenu(event, index)}
       >
         {row.level > 1 && <span class="expander">{row.expanded !== undefined && <ChevronRight />}</span>}
         {row.resource ? <ResourceIcon resource={row.resource} /> : row.icon && <row.icon />}
-        <span class="ellipsis">{row.label}</span>
+        <Name text={row.label} />
         {row.resource?.lock && <Lock />}
         {row.resource?.tags && <Tags tags={row.resource.tags} />}
       </a>
@@ -102,7 +118,11 @@ export function Tree({ onNavigate }: { onNavigate: () => void }) {
   }
 
   return (
-    <nav class="sidebar" aria-label="Resources">
+    <nav
+      class="sidebar"
+      aria-label="Resources"
+      style={{ "--size": `${width.value}px`, "--row-height": `${ROW_HEIGHT}px` }}
+    >
       <Segmented
         label="Group by"
         options={VIEWS}
@@ -121,6 +141,7 @@ export function Tree({ onNavigate }: { onNavigate: () => void }) {
       >
         <div style={{ paddingTop: virtual.before, paddingBottom: virtual.after }}>{virtual.indexes.map(renderRow)}</div>
       </div>
+      <Splitter label="Width of the tree" size={width} edge="right" min={220} max={Math.round(innerWidth / 2)} />
     </nav>
   );
 }

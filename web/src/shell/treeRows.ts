@@ -1,10 +1,10 @@
 /** The resource tree as a flat list of its visible rows. */
-import { Building2, Folder, type LucideIcon, Tag } from "lucide-preact";
-import type { Resource } from "@/api";
+import { Building2, Database, Folder, type LucideIcon, Tag } from "lucide-preact";
+import type { Resource, Storage } from "@/api";
 import { compareText, splitList } from "@/lib/format";
-import { guests, link, nodes, resourceLink, resourceName, storages } from "@/state";
+import { guests, link, nodeOffline, nodes, resourceLink, resourceName, storages } from "@/state";
 
-export const VIEWS = ["nodes", "pools", "tags"] as const;
+export const VIEWS = ["nodes", "pools", "tags", "storage"] as const;
 export type View = (typeof VIEWS)[number];
 
 export interface TreeRow {
@@ -14,6 +14,8 @@ export interface TreeRow {
   href?: string;
   icon?: LucideIcon;
   resource?: Resource;
+  /** True if the row stands for a shared storage on all nodes. */
+  isShared?: boolean;
   /** Undefined for a leaf. */
   expanded?: boolean;
 }
@@ -22,10 +24,33 @@ function resourceRow(resource: Resource, level: number, parent = ""): TreeRow {
   return { key: parent + resource.id, label: resourceName(resource), href: resourceLink(resource), level, resource };
 }
 
+/** List each storage once, with its entry on each node. */
+function storageGroups(): [TreeRow, Storage[]][] {
+  return [...new Set(storages.value.map(({ storage }) => storage))].sort(compareText).map((name) => {
+    const entries = storages.value.filter(({ storage }) => storage === name);
+    return [{ key: `storage/${name}`, label: name, level: 2, icon: Database }, entries];
+  });
+}
+
+/** Return one row for a shared storage. It opens the storage on a node that can use it. */
+function sharedRow([{ key }, entries]: [TreeRow, Storage[]]): [TreeRow, Resource[]] {
+  const usable = entries.find(({ node, status }) => status === "available" && !nodeOffline(node));
+  return [{ ...resourceRow(usable ?? entries[0], 2), key, isShared: true }, []];
+}
+
 function groups(view: View): [TreeRow, Resource[]][] {
+  if (view === "storage") return storageGroups();
   if (view === "nodes") {
-    const members = [...guests.value, ...storages.value];
-    return nodes.value.map((node) => [resourceRow(node, 2), members.filter((member) => member.node === node.node)]);
+    const members = [...guests.value, ...storages.value.filter(({ shared }) => !shared)];
+    return [
+      ...nodes.value.map((node): [TreeRow, Resource[]] => [
+        resourceRow(node, 2),
+        members.filter((member) => member.node === node.node),
+      ]),
+      ...storageGroups()
+        .filter(([, [first]]) => first.shared)
+        .map(sharedRow),
+    ];
   }
   const isPools = view === "pools";
   const byName = new Map<string, Resource[]>();
@@ -56,7 +81,9 @@ export function treeRows(view: View, collapsed: Set<string>): TreeRow[] {
     root,
     ...groups(view).flatMap(([group, members]) => {
       const expanded = members.length ? !collapsed.has(group.key) : undefined;
-      return [{ ...group, expanded }, ...(expanded ? members.map((member) => resourceRow(member, 3, group.key)) : [])];
+      const children = (expanded ? members : []).map((member) => resourceRow(member, 3, group.key));
+      if (view === "storage") for (const child of children) child.label += ` on ${child.resource?.node}`;
+      return [{ ...group, expanded }, ...children];
     }),
   ];
 }

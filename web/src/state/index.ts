@@ -1,4 +1,5 @@
 export { session } from "@/api/credentials";
+export * from "./availability";
 export * from "./cluster";
 export * from "./permissions";
 export * from "./route";

@@ -11,6 +11,10 @@ export interface Action {
   disabled?: string | false;
   danger?: boolean;
   primary?: boolean;
+  /** In a menu, draw a line above the entry. */
+  startsGroup?: boolean;
+  /** Makes a menu entry a check box, which leaves the menu open. */
+  checked?: boolean;
 }
 
 export async function perform({ run, disabled, label }: Action) {

@@ -1,3 +1,4 @@
+import { signal } from "@preact/signals";
 import { ArrowDown, ArrowUp, Ellipsis } from "lucide-preact";
 import type { ComponentChildren } from "preact";
 import { useRef, useState } from "preact/hooks";
@@ -5,7 +6,7 @@ import type { Query } from "@/api";
 import { compareText } from "@/lib/format";
 import { type Action, Button, classes, perform } from "./Button";
 import { Card, Empty, Loaded } from "./display";
-import { Menu } from "./Menu";
+import { Menu, openContextMenu } from "./Menu";
 import { useVirtual } from "./useVirtual";
 
 export interface Column<T> {
@@ -13,8 +14,10 @@ export interface Column<T> {
   /** The property or function that gives the value to sort, filter and (without `render`) show. */
   value?: (keyof T & string) | ((row: T) => unknown);
   render?: (row: T) => ComponentChildren;
-  /** Hide the column on phones. */
+  /** On phones, show the value after the others, and offer no sorting by it. */
   secondary?: boolean;
+  /** Omit the column on phones. Only for values that do not tell rows apart. */
+  wideOnly?: boolean;
   /** Wrap long text. */
   wrap?: boolean;
 }
@@ -27,15 +30,31 @@ export interface TableProps<T> {
   rowKey?: (row: T) => string | number;
   /** The first action is a button and the others are in a menu. */
   actions?: (row: T) => Action[];
+  /** Like `actions`, but all are in the menu, which is built only when it opens. */
+  menu?: (row: T) => Action[];
+  /** Lower rows, for long lists. */
+  compact?: boolean;
   toolbar?: ComponentChildren;
   /** Adds check boxes, and renders toolbar controls for the checked rows that match the filter. Needs `rowKey`. */
   bulk?: (selected: T[]) => ComponentChildren;
   empty?: string;
 }
 
-const ROW_HEIGHT = 41;
+const ROW_HEIGHTS = { normal: 36, compact: 28, phone: 76 };
 const VIRTUAL_ABOVE = 100;
 const FILTER_ABOVE = 8;
+
+const PHONE = matchMedia("(max-width: 760px)");
+const isPhone = signal(PHONE.matches);
+PHONE.addEventListener("change", () => {
+  isPhone.value = PHONE.matches;
+});
+
+/** Give a cell whose content is cut off a tooltip with all of it. */
+function titleIfClipped({ target }: Event) {
+  const cell = (target as Element).closest("td");
+  if (cell) cell.title = cell.scrollWidth > cell.clientWidth ? (cell.textContent ?? "") : "";
+}
 
 function cellValue<T>({ value }: Column<T>, row: T): unknown {
   return (typeof value === "function" ? value(row) : value && row[value]) ?? "";
@@ -66,6 +85,8 @@ export function Table<T>({
   columns,
   rowKey,
   actions,
+  menu,
+  compact,
   toolbar,
   bulk,
   empty = "No entries.",
@@ -84,7 +105,17 @@ export function Table<T>({
   if (sorted) rows.sort((a, b) => sort.direction * compare(cellValue(sorted, a), cellValue(sorted, b)));
   const selected = rows.filter((row) => checked.has(rowKey?.(row)));
   const isVirtual = rows.length > VIRTUAL_ABOVE;
-  const virtual = useVirtual(scroller, isVirtual ? rows.length : 0, ROW_HEIGHT);
+  const rowHeight = ROW_HEIGHTS[isPhone.value ? "phone" : compact ? "compact" : "normal"];
+  const virtual = useVirtual(scroller, isVirtual ? rows.length : 0, rowHeight);
+  const rowActions = actions ?? menu;
+
+  function onContextMenu(event: MouseEvent, row: T) {
+    const element = event.currentTarget as HTMLElement;
+    // Selected text keeps the browser's menu, for copying.
+    if (!rowActions?.(row).length || getSelection()?.type === "Range") return;
+    const label = element.querySelector("td:not(.narrow)")?.textContent ?? "";
+    openContextMenu(event, element, label, rowActions(row));
+  }
 
   function toggle(key: unknown) {
     const next = new Set(checked);
@@ -97,7 +128,7 @@ export function Table<T>({
     return (
       <th
         key={column.title}
-        class={classes(column.secondary && "secondary")}
+        class={classes((column.secondary || column.wideOnly || !column.value) && "secondary")}
         aria-sort={direction ? (direction > 0 ? "ascending" : "descending") : undefined}
       >
         {column.value ? (
@@ -117,7 +148,12 @@ export function Table<T>({
     const row = rows[index];
     const key = rowKey?.(row) ?? index;
     return (
-      <tr key={key} aria-rowindex={index + 2} onDblClick={(event) => editOnDoubleClick(event, actions?.(row))}>
+      <tr
+        key={key}
+        aria-rowindex={index + 2}
+        onDblClick={(event) => editOnDoubleClick(event, actions?.(row))}
+        onContextMenu={(event) => onContextMenu(event, row)}
+      >
         {bulk && (
           <td class="narrow">
             <input
@@ -128,21 +164,28 @@ export function Table<T>({
             />
           </td>
         )}
-        {columns.map((column) => {
-          const content = column.render ? column.render(row) : String(cellValue(column, row));
-          return (
-            <td
-              key={column.title}
-              class={classes(column.secondary && "secondary", column.wrap && !isVirtual && "wrap")}
-              title={typeof content === "string" && content.length > 40 ? content : undefined}
-            >
-              {content}
-            </td>
-          );
-        })}
-        {actions && (
-          <td class="narrow">
-            <RowActions actions={actions(row)} />
+        {columns.map((column, position) => (
+          <td
+            key={column.title}
+            class={classes(
+              position ? (column.secondary ? "detail" : "value") : "lead",
+              column.wideOnly && "secondary",
+              column.wrap && !isVirtual && "wrap",
+            )}
+            data-title={columns.length > 2 ? column.title : undefined}
+          >
+            {column.render ? column.render(row) : String(cellValue(column, row))}
+          </td>
+        ))}
+        {rowActions && (
+          <td class="narrow actions">
+            {actions ? (
+              <RowActions actions={actions(row)} />
+            ) : (
+              <div class="row-actions">
+                <Menu label="More actions" icon={Ellipsis} iconOnly actions={() => rowActions(row)} />
+              </div>
+            )}
           </td>
         )}
       </tr>
@@ -171,8 +214,12 @@ export function Table<T>({
       </Loaded>
       {rows.length > 0 && (
         // biome-ignore lint/a11y/noNoninteractiveTabindex: keyboard users must be able to scroll
-        <div ref={scroller} class={classes("table", isVirtual && "virtual")} tabIndex={0}>
-          <table aria-rowcount={rows.length + 1}>
+        <div ref={scroller} class={classes("table", isVirtual && "virtual", compact && "compact")} tabIndex={0}>
+          <table
+            aria-rowcount={rows.length + 1}
+            style={{ "--row-height": `${rowHeight}px`, "--columns": columns.length }}
+            onPointerOver={titleIfClipped}
+          >
             <thead>
               <tr>
                 {bulk && (
@@ -188,17 +235,17 @@ export function Table<T>({
                   </th>
                 )}
                 {columns.map(renderHeading)}
-                {actions && (
-                  <th>
+                {rowActions && (
+                  <th class="actions">
                     <span class="visually-hidden">Actions</span>
                   </th>
                 )}
               </tr>
             </thead>
             <tbody>
-              {isVirtual && <tr style={{ height: virtual.before }} />}
+              {isVirtual && <tr class="spacer" style={{ height: virtual.before }} />}
               {(isVirtual ? virtual.indexes : [...rows.keys()]).map(renderRow)}
-              {isVirtual && <tr style={{ height: virtual.after }} />}
+              {isVirtual && <tr class="spacer" style={{ height: virtual.after }} />}
             </tbody>
           </table>
         </div>

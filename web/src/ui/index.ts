@@ -5,6 +5,7 @@ export * from "./display";
 export * from "./FormDialog";
 export * from "./fields";
 export * from "./Menu";
+export * from "./Name";
 export * from "./optionFields";
 export * from "./options";
 export * from "./Problem";

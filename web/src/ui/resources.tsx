@@ -3,14 +3,16 @@ import { Box, Database, FileBox, type LucideIcon, Monitor, Server } from "lucide
 import type { Resource } from "@/api";
 import { splitList } from "@/lib/format";
 import { resourceLink, resourceName } from "@/state";
+import { classes } from "./Button";
 import { statusTone } from "./display";
+import { Name } from "./Name";
 
 const ICONS: Record<string, LucideIcon> = { qemu: Monitor, lxc: Box, node: Server, storage: Database };
 
 export function ResourceIcon({ resource }: { resource: Resource }) {
   const Icon = resource.template ? FileBox : ICONS[resource.type];
   return (
-    <span class={`resource-icon ${statusTone(resource.status)}`} title={resource.status}>
+    <span class={`resource-icon ${resource.type} ${statusTone(resource.status)}`} title={resource.status}>
       <Icon />
     </span>
   );
@@ -18,9 +20,13 @@ export function ResourceIcon({ resource }: { resource: Resource }) {
 
 export function ResourceLink({ resource }: { resource: Resource }) {
   return (
-    <a class="inline" href={resourceLink(resource)}>
+    <a
+      class={classes("inline resource-link", resource.status === "stopped" && "dimmed")}
+      href={resourceLink(resource)}
+      aria-label={resourceName(resource)}
+    >
       <ResourceIcon resource={resource} />
-      {resourceName(resource)}
+      <Name text={resourceName(resource)} />
     </a>
   );
 }

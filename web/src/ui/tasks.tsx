@@ -107,7 +107,7 @@ export function TaskView({ upid }: { upid: string }) {
   );
 }
 
-export function TaskTable(props: Pick<TableProps<Task>, "title" | "query" | "toolbar">) {
+export function TaskTable(props: Pick<TableProps<Task>, "title" | "query" | "toolbar" | "compact">) {
   return (
     <Table
       {...props}
@@ -134,12 +134,12 @@ export function TaskTable(props: Pick<TableProps<Task>, "title" | "query" | "too
           ),
         },
         { title: "Node", value: "node", secondary: true },
-        { title: "User", value: "user", secondary: true },
+        { title: "User", value: "user", wideOnly: true },
         { title: "Started", value: (task) => dateTime(task.starttime) },
         {
           title: "Duration",
           render: (task) => duration(task.endtime && task.endtime - task.starttime),
-          secondary: true,
+          wideOnly: true,
         },
       ]}
     />

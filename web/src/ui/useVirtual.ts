@@ -20,6 +20,7 @@ export function useVirtual(scroller: RefObject<HTMLElement>, count: number, rowH
   // These are the library's lifecycle hooks for framework adapters.
   useLayoutEffect(() => virtualizer._didMount(), []);
   useLayoutEffect(() => virtualizer._willUpdate());
+  useLayoutEffect(() => virtualizer.measure(), [rowHeight]);
   const items = virtualizer.getVirtualItems();
   return {
     indexes: items.map((item) => item.index),

@@ -1,67 +1,31 @@
 import type { ComponentChildren } from "preact";
 import { del, get, type Params, post, put, type Row, type Storage, url, useApi } from "@/api";
-import { bytes, dateTime, yesNo } from "@/lib/format";
-import { guests, needs, storagePath } from "@/state";
+import { bytes, dateTime } from "@/lib/format";
+import { needs, nodeOffline, nodes, storagePath } from "@/state";
 import {
   type Action,
+  Badge,
   Button,
   confirmAction,
-  nodeOptions,
+  Menu,
+  Notice,
   openForm,
   optionFields,
   overwriteParams,
   showDialog,
-  storageOptions,
+  showTask,
   Table,
   type Values,
 } from "@/ui";
-import { defaultPool, POOL } from "../guest/fields";
 import { Files } from "./Files";
 import { loadOptions } from "./fields";
-
-type Backup = Row<"/nodes/{node}/storage/{storage}/content">;
+import { restore } from "./Restore";
+import { type Backup, backupPlaces, placeOf, useBackups } from "./sources";
 
 const isVm = ({ format }: Backup) => format.includes("vm");
-const exists = ({ vmid }: Values) => guests.value.some((guest) => guest.vmid === Number(vmid));
 
-function restore(storage: Storage, backup: Backup, vmid?: number) {
-  const source = isVm(backup) ? { archive: backup.volid } : { ostemplate: backup.volid, restore: 1 };
-  openForm({
-    title: "Restore backup",
-    intro: backup.volid,
-    submitLabel: "Restore",
-    load: async () => ({
-      node: storage.node,
-      vmid: vmid ?? Number(await get("/cluster/nextid")),
-      pool: defaultPool(guests.value.find((guest) => guest.vmid === backup.vmid)?.pool),
-    }),
-    fields: [
-      { name: "vmid", label: "Guest ID", type: "number", required: true, min: 100 },
-      { name: "node", label: "Node", required: true, options: storage.shared ? nodeOptions : [storage.node] },
-      {
-        name: "storage",
-        label: "Storage",
-        placeholder: "As in the backup",
-        dependsOn: ["node"],
-        options: ({ node }) => storageOptions(node, isVm(backup) ? "images" : "rootdir"),
-      },
-      { ...POOL, when: (values) => !exists(values) && POOL.when?.(values) },
-      {
-        name: "force",
-        label: "Overwrite the existing guest",
-        type: "checkbox",
-        when: exists,
-        hint: "It must be stopped. Its current data and snapshots are lost.",
-      },
-      { name: "unique", label: "New MAC addresses", type: "checkbox" },
-      { name: "start", label: "Start afterwards", type: "checkbox" },
-    ],
-    request: ({ node, ...values }) =>
-      post(url`/nodes/${node}/${isVm(backup) ? "qemu" : "lxc"}`, { ...values, ...source }),
-  });
-}
-
-function actions(storage: Storage, backup: Backup, vmid?: number): Action[] {
+function actions(backup: Backup, vmid?: number): Action[] {
+  const storage = backup.source;
   const [path, volume] = [storagePath(storage), backup.volid];
   const [item, vzdump] = [path + url`/content/${volume}`, url`/nodes/${storage.node}/vzdump`];
   const disabled = volume.includes("/vzdump-config-") && "Use 'kvorum backup restore-config'.";
@@ -142,46 +106,103 @@ async function prune(path: string, vmid?: number) {
     title: "Prune backups",
     submitLabel: "Prune",
     danger: true,
-    fields: optionFields(retention, { "prune-backups": { hint: "Such as keep-daily=7. Default: the storage's." } }),
+    fields: optionFields(retention, { "prune-backups": { hint: "Default: the storage's." } }),
     preview: (values) => <PrunePreview path={path} params={params(values)} />,
     request: (values) => del(path, params(values)),
   });
 }
 
-/** The backups on a storage, of all guests or of one. */
-export default function Backups({
-  storage,
-  vmid,
-  toolbar,
-}: {
-  storage: Storage;
-  vmid?: number;
-  toolbar?: ComponentChildren;
-}) {
-  const path = storagePath(storage);
-  const { data, error } = useApi<Backup[]>(`${path}/content`, { content: "backup", vmid });
-  const disabled = !vmid && needs(`/storage/${storage.storage}`, "Datastore.Allocate");
+function Verification({ verification }: Backup) {
+  if (!verification) return <span class="muted">Not verified</span>;
+  const [, node, ...fields] = verification.upid.split(":");
+  // A backup server's UPID has one more field before the start time.
+  const time = dateTime(Number.parseInt(fields.at(-5) ?? "", 16));
+  const badge = verification.state === "ok" ? <Badge tone="ok">Verified</Badge> : <Badge tone="error">Failed</Badge>;
+  if (!nodes.value.some((entry) => entry.node === node) || fields.at(-4) !== "verifybackups") {
+    return <span title={time}>{badge}</span>;
+  }
   return (
-    <Table
-      title="Backups"
-      query={{ data: data && [...data].sort((a, b) => (b.ctime ?? 0) - (a.ctime ?? 0)), error }}
-      rowKey={({ volid }) => volid}
-      empty={`There are no backups on ${storage.storage}.`}
-      toolbar={
-        <>
-          <Button label="Prune" disabled={disabled} run={() => prune(`${path}/prunebackups`, vmid)} />
-          {toolbar ?? <Button label="Verify all" disabled={disabled} run={() => verify(path)} />}
-        </>
-      }
-      actions={(backup) => actions(storage, backup, vmid)}
-      columns={[
-        { title: "Date", value: "ctime", render: ({ ctime }) => dateTime(ctime) },
-        { title: "Guest", value: (backup) => backup.vmid ?? backup.volid.split("/").at(-1), wrap: true },
-        { title: "Notes", value: "notes", wrap: true, secondary: true },
-        { title: "Format", value: "format", secondary: true },
-        { title: "Protected", value: (backup) => yesNo(backup.protected), secondary: true },
-        { title: "Size", value: "size", render: ({ size }) => bytes(size), secondary: true },
-      ]}
+    <button type="button" title={`${time}. Show the task log.`} onClick={() => showTask(verification.upid)}>
+      {badge}
+    </button>
+  );
+}
+
+interface BackupTableProps {
+  /** From `backupPlaces`. */
+  places: Storage[][];
+  vmid?: number;
+  toolbar: ComponentChildren;
+}
+
+/** The backups of one guest in several places, or of all guests in one. */
+export function BackupTable({ places, vmid, toolbar }: BackupTableProps) {
+  const { data, error } = useBackups(places, vmid);
+  const sources = new Map(data?.backups.map(({ source }) => [placeOf(source), source]));
+  const pruning = [...sources].map(([label, source]) => ({
+    label,
+    disabled: !vmid && needs(`/storage/${source.storage}`, "Datastore.Allocate"),
+    run: () => prune(`${storagePath(source)}/prunebackups`, vmid),
+  }));
+  const isPartial = Boolean(data?.gaps.length);
+  return (
+    <>
+      {isPartial && (
+        <Notice tone="warning">
+          {data?.gaps.map((gap) => (
+            <p key={gap}>{gap}</p>
+          ))}
+        </Notice>
+      )}
+      <Table
+        title="Backups"
+        query={{ data: data?.backups, error }}
+        rowKey={({ source, volid }) => `${placeOf(source)} ${volid}`}
+        empty={isPartial ? "No backups were found in the storages that could be read." : "There are no backups."}
+        toolbar={
+          <>
+            {pruning.length === 1 && <Button {...pruning[0]} label="Prune" />}
+            {pruning.length > 1 && <Menu label="Prune" actions={pruning} />}
+            {toolbar}
+          </>
+        }
+        actions={(backup) => actions(backup, vmid)}
+        columns={[
+          { title: "Date", value: ({ ctime }) => dateTime(ctime) },
+          vmid
+            ? { title: "Storage", value: ({ source }) => placeOf(source) }
+            : { title: "Guest", value: (backup) => backup.vmid ?? backup.volid.split("/").at(-1) },
+          {
+            title: "Notes",
+            value: "notes",
+            wrap: true,
+            render: ({ notes, protected: isProtected }) => (
+              <>
+                {notes} {Boolean(isProtected) && <Badge tone="info">Protected</Badge>}
+              </>
+            ),
+          },
+          {
+            title: "Verification",
+            value: ({ verification }) => verification?.state,
+            render: Verification,
+            secondary: true,
+          },
+          { title: "Format", value: "format", wideOnly: true },
+          { title: "Size", value: "size", render: ({ size }) => bytes(size), secondary: true },
+        ]}
+      />
+    </>
+  );
+}
+
+export default function Backups({ storage }: { storage: Storage }) {
+  const places = backupPlaces(storage.node).filter(([first]) => first.id === storage.id);
+  const disabled = needs(`/storage/${storage.storage}`, "Datastore.Allocate") ?? nodeOffline(storage.node);
+  return (
+    <BackupTable
+      places={places}
+      toolbar={<Button label="Verify all" disabled={disabled} run={() => verify(storagePath(storage))} />}
     />
   );
 }

@@ -5,7 +5,7 @@ import { LastResult, lastSuccess } from "./results";
 
 /** The jobs, backup results and restore test results of all guests, or of one. */
 export function Coverage({ vmid }: { vmid?: number }) {
-  const { data, error } = useApi<Row<"/cluster/backup-info/guests">[]>("/cluster/backup-info/guests");
+  const { data, error } = useApi<Row<"/cluster/backup-info/guests">[]>("/cluster/backup-info/guests", { vmid });
   const rows = data?.filter((row) => !vmid || row.vmid === vmid).sort((a, b) => a.jobs.length - b.jobs.length);
   return (
     <Table

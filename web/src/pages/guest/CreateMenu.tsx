@@ -7,6 +7,11 @@ const ACTIONS: Action[] = [
   { label: "Container", icon: Box, run: async () => (await import("./wizards")).createContainer() },
 ];
 
+export function createActions(): Action[] {
+  if (!canAnywhere("VM.Allocate")) return [];
+  return ACTIONS.map((action) => ({ ...action, label: `Create ${action.label.toLowerCase()}` }));
+}
+
 export function CreateMenu() {
   return canAnywhere("VM.Allocate") ? <Menu label="Create" icon={Plus} primary actions={ACTIONS} /> : null;
 }

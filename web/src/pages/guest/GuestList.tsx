@@ -1,45 +1,101 @@
-import type { Guest } from "@/api";
-import { bytes, duration } from "@/lib/format";
-import { guests, resourceName } from "@/state";
-import { Button, type Column, Menu, ResourceLink, Status, Table, Tags, Usage } from "@/ui";
+import { Columns3 } from "lucide-preact";
+import { type Guest, type Row, useApi } from "@/api";
+import { ago, bytes, dateTime, duration } from "@/lib/format";
+import { guests, onlineNodes, resourceName } from "@/state";
+import { useAddresses } from "@/state/addresses";
+import { Badge, Button, type Column, Menu, ResourceLink, Status, Table, Tags, Usage } from "@/ui";
+import { useColumns } from "@/ui/useColumns";
+import { guestActions } from "./actions";
 import { bulkActions } from "./bulk";
 
-const statusOf = (guest: Guest) => (guest.template ? "template" : guest.status);
+type Coverage = Row<"/cluster/backup-info/guests">;
 
-const COLUMNS: Column<Guest>[] = [
-  { title: "Guest", value: resourceName, render: (guest) => <ResourceLink resource={guest} /> },
-  { title: "Status", value: statusOf, render: (guest) => <Status value={statusOf(guest)} /> },
-  { title: "Node", value: "node" },
-  {
-    title: "CPU",
-    value: "cpu",
-    secondary: true,
-    render: (guest) => <Usage used={guest.status === "running" ? guest.cpu : undefined} />,
-  },
-  { title: "Memory", value: "maxmem", secondary: true, render: (guest) => bytes(guest.maxmem) },
-  { title: "Uptime", value: "uptime", secondary: true, render: (guest) => duration(guest.uptime || undefined) },
-  { title: "Tags", value: "tags", secondary: true, render: (guest) => <Tags tags={guest.tags} /> },
-];
+const IP = { title: "IP address", optional: true };
+const BACKUP = { title: "Last backup", optional: true };
+const BACKUP_POLL_MS = 60_000;
+
+const statusOf = (guest: Guest) => (guest.template ? "template" : guest.status);
+const whileRunning = (guest: Guest, value?: number) => (guest.status === "running" ? value : undefined);
+
+function LastBackup({ row }: { row?: Coverage }) {
+  const time = row?.["last-success"];
+  return (
+    <span title={time ? `Last success: ${dateTime(time)}` : undefined}>
+      {row?.["last-status"] === "failed" && <Badge tone="error">Failed</Badge>}{" "}
+      {time ? ago(time) : row && <span class="muted">None</span>}
+    </span>
+  );
+}
+
+function allColumns(
+  addresses: Map<number, string[]> | undefined,
+  backups: Map<number, Coverage>,
+): (Column<Guest> & { optional?: boolean })[] {
+  return [
+    { title: "Guest", value: resourceName, render: (guest) => <ResourceLink resource={guest} /> },
+    { title: "Status", value: statusOf, render: (guest) => <Status value={statusOf(guest)} /> },
+    { title: "Node", value: "node" },
+    { ...IP, value: ({ vmid }) => addresses?.get(vmid)?.join(", ") },
+    { title: "CPU", value: "cpu", wideOnly: true, render: (guest) => <Usage used={whileRunning(guest, guest.cpu)} /> },
+    {
+      title: "Used memory",
+      value: "mem",
+      optional: true,
+      secondary: true,
+      render: (guest) => bytes(whileRunning(guest, guest.mem)),
+    },
+    { title: "Memory", value: "maxmem", wideOnly: true, render: (guest) => bytes(guest.maxmem) },
+    { title: "Uptime", value: "uptime", wideOnly: true, render: (guest) => duration(guest.uptime || undefined) },
+    {
+      title: "HA",
+      value: "hastate",
+      optional: true,
+      secondary: true,
+      render: ({ hastate }) => hastate && <Status value={hastate} />,
+    },
+    { title: "Pool", value: "pool", optional: true, secondary: true },
+    {
+      ...BACKUP,
+      secondary: true,
+      value: ({ vmid }) => backups.get(vmid)?.["last-success"] ?? 0,
+      render: ({ vmid }) => <LastBackup row={backups.get(vmid)} />,
+    },
+    { title: "Tags", value: "tags", secondary: true, render: (guest) => <Tags tags={guest.tags} /> },
+  ];
+}
 
 function bulkMenu(selected: Guest[]) {
   if (!selected.length) return <Button label="Bulk actions" disabled="Select guests first" run={() => {}} />;
   return (
     <>
       <span class="muted">{selected.length} selected</span>
-      <Menu label="Bulk actions" primary actions={bulkActions(selected)} />
+      <Menu label="Bulk actions" primary actions={() => bulkActions(selected)} />
     </>
   );
 }
 
 export default function GuestList({ node, pool }: { node?: string; pool?: string }) {
+  const { isShown, toggle } = useColumns("guests");
   const data = guests.value.filter((guest) => (!node || guest.node === node) && (!pool || guest.pool === pool));
+  const addresses = useAddresses(
+    onlineNodes.value.filter((name) => !node || name === node),
+    isShown(IP),
+  );
+  const coverage = useApi<Coverage[]>(isShown(BACKUP) ? "/cluster/backup-info/guests" : null, undefined, {
+    live: false,
+    pollMs: BACKUP_POLL_MS,
+  });
+  const columns = allColumns(addresses, new Map(coverage.data?.map((row) => [row.vmid, row])));
   return (
     <Table
       title="Guests"
-      query={{ data }}
-      columns={COLUMNS}
+      compact
+      query={{ data, error: coverage.error }}
+      columns={columns.filter(isShown)}
       rowKey={(guest) => guest.vmid}
+      menu={(guest) => guestActions(guest)}
       bulk={bulkMenu}
+      toolbar={<Menu label="Columns" icon={Columns3} actions={columns.slice(1).map(toggle)} />}
       empty="No virtual machines or containers."
     />
   );

@@ -1,20 +1,28 @@
 import { Pencil } from "lucide-preact";
-import { type Guest, useApi } from "@/api";
+import { type Guest, type Result, useApi } from "@/api";
 import { type Graph, Graphs } from "@/components/Graphs";
 import { Markdown } from "@/components/Markdown";
 import { bytes, duration, plural, yesNo } from "@/lib/format";
 import { parseProperties } from "@/lib/properties";
-import { guestPath, link } from "@/state";
+import { can, guestPath, link, nodeOffline } from "@/state";
 import { Button, Card, Facts, isChecked, Loaded, Notice, Stat, Status } from "@/ui";
 import { blocked, type Config, configPath, editConfig } from "./config";
 import { OS_TYPES } from "./fields";
 import type { GuestStatus } from "./GuestActions";
+import { Screen } from "./Screen";
+import { Devices, Protection } from "./SummaryCards";
 
 type Interfaces = { "ip-addresses"?: { "ip-address": string }[] }[];
 
-const GRAPHS: Graph[] = [
+const graphs = (guest: Guest): Graph[] => [
   { title: "CPU", unit: "fraction", series: { cpu: "Usage" } },
-  { title: "Memory", unit: "bytes", series: { mem: "Used", maxmem: "Total" } },
+  guest.type === "qemu"
+    ? {
+        title: "Memory on the node",
+        unit: "bytes",
+        series: { memhost: "VM and overhead", maxmem: "Assigned to the VM" },
+      }
+    : { title: "Memory", unit: "bytes", series: { mem: "Used", maxmem: "Limit" } },
   { title: "Network", unit: "rate", series: { netin: "Received", netout: "Sent" } },
   { title: "Disk I/O", unit: "rate", series: { diskread: "Read", diskwrite: "Written" } },
 ];
@@ -45,6 +53,7 @@ function Details({ guest, config }: { guest: Guest; config: Config }) {
     editConfig(guest, "Notes", [
       { name: "description", label: "Notes", type: "textarea", hint: "Markdown is supported." },
     ]);
+  const hasDisplay = guest.type === "qemu" && !/^(type=)?(none|serial)/.test(String(config.vga));
   return (
     <div class="columns">
       <Card title="Details">
@@ -60,6 +69,9 @@ function Details({ guest, config }: { guest: Guest; config: Config }) {
           }}
         />
       </Card>
+      {hasDisplay && guest.status === "running" && can(`/vms/${guest.vmid}`, "VM.Console") && <Screen guest={guest} />}
+      <Devices guest={guest} config={config} />
+      <Protection guest={guest} />
       <Card
         title="Notes"
         toolbar={
@@ -78,9 +90,38 @@ function Details({ guest, config }: { guest: Guest; config: Config }) {
   );
 }
 
+/** A VM's memory, as its own system sees it and as it weighs on the node. */
+function VmMemory({ guest, running }: { guest: Guest; running: boolean }) {
+  const { used_bytes: used, total_bytes: total = 0 } =
+    useApi<Result<"/nodes/{node}/qemu/{vmid}/memory">>(running ? `${guestPath(guest)}/memory` : null, undefined, {
+      live: false,
+      pollMs: 10_000,
+    }).data ?? {};
+  const { memhost, maxmem } = guest;
+  return (
+    <>
+      {used === undefined ? (
+        <Stat
+          label="Memory in the VM"
+          value={bytes(maxmem)}
+          detail={running ? "Assigned. The VM does not report its usage." : "Assigned"}
+        />
+      ) : (
+        <Stat label="Memory in the VM" value={bytes(used)} fraction={used / total} detail={`Used of ${bytes(total)}`} />
+      )}
+      <Stat
+        label="Memory on the node"
+        value={bytes(running ? memhost : undefined)}
+        detail="Includes the hypervisor's overhead"
+      />
+    </>
+  );
+}
+
 export default function Summary({ guest }: { guest: Guest }) {
+  const offline = nodeOffline(guest.node);
   const config = useApi<Config>(configPath(guest));
-  const status = useApi<GuestStatus>(`${guestPath(guest)}/status/current`).data;
+  const status = useApi<GuestStatus>(offline ? null : `${guestPath(guest)}/status/current`).data;
   const { mem = 0, maxmem = 0, maxcpu = 0 } = guest;
   const running = guest.status === "running";
   return (
@@ -98,20 +139,28 @@ export default function Summary({ guest }: { guest: Guest }) {
       ))}
       <div class="stats">
         <Stat label="CPU" fraction={running ? guest.cpu : undefined} detail={plural(maxcpu, "CPU")} />
-        <Stat
-          label="Memory on the node"
-          value={bytes(running ? mem : undefined)}
-          detail={`${bytes(maxmem)} assigned`}
-        />
-        <Stat
-          label="Boot disk"
-          value={bytes(guest.maxdisk || undefined)}
-          detail={running ? `${bytes(guest.diskwrite)} written` : ""}
-        />
+        {guest.type === "qemu" ? (
+          <VmMemory guest={guest} running={running} />
+        ) : (
+          <>
+            <Stat
+              label="Memory"
+              value={bytes(running ? mem : undefined)}
+              fraction={running ? mem / maxmem : undefined}
+              detail={`Limit: ${bytes(maxmem)}`}
+            />
+            <Stat
+              label="Root disk"
+              value={bytes(guest.disk || undefined)}
+              fraction={guest.disk ? guest.disk / (guest.maxdisk ?? 0) : undefined}
+              detail={guest.maxdisk ? `Size: ${bytes(guest.maxdisk)}` : "No size limit"}
+            />
+          </>
+        )}
         <Stat label="Uptime" value={duration(running ? guest.uptime : undefined)} detail={`On ${guest.node}`} />
       </div>
       <Loaded query={config}>{(data) => <Details guest={guest} config={data} />}</Loaded>
-      {!guest.template && <Graphs path={guestPath(guest)} graphs={GRAPHS} />}
+      {!guest.template && !offline && <Graphs path={guestPath(guest)} graphs={graphs(guest)} />}
     </>
   );
 }

@@ -3,9 +3,9 @@ import { signal } from "@preact/signals";
 import { type ApiRequest, errorText, type Guest, post, put, send } from "@/api";
 import { cliCommand } from "@/lib/cli";
 import { plural, splitList } from "@/lib/format";
-import { can, guestLabel, guestPath, onlineNodes } from "@/state";
+import { can, guestLabel, guestPath, nodeOffline, onlineNodes } from "@/state";
 import { isUpid, waitForTask } from "@/state/tasks";
-import { type Action, type Field, openForm, Table, toast, type Values } from "@/ui";
+import { type Action, type Field, openForm, Problem, Table, toast, type Values } from "@/ui";
 import { configPath } from "./config";
 import { TAGS } from "./fields";
 import { migrationRequest } from "./migrate";
@@ -67,12 +67,22 @@ const OPERATIONS: Operation[] = [
 function openBulk({ label, warning, fields, request }: Operation, selected: Guest[]) {
   const title = `${label} ${plural(selected.length, "guest")}`;
   const results = signal<Record<number, string>>({});
+  const failures = new Set<number>();
   const report = (guest: Guest, text: string) => {
     results.value = { ...results.value, [guest.vmid]: text };
   };
+  // Stopping is the only operation that a lock allows.
+  const obstacle = (guest: Guest) =>
+    nodeOffline(guest.node) ??
+    (guest.lock && label !== "Stop" && !(label === "Start" && guest.lock === "suspended")
+      ? `The guest is locked (${guest.lock})`
+      : undefined);
+  const outcome = (guest: Guest, values: Values) =>
+    results.value[guest.vmid] ??
+    (obstacle(guest) ? `Skipped: ${obstacle(guest)}` : request(guest, values) ? "Ready" : "Nothing to do");
   const remaining = (values: Values) =>
     selected.flatMap((guest) => {
-      const pending = results.value[guest.vmid] !== DONE && request(guest, values);
+      const pending = results.value[guest.vmid] !== DONE && !obstacle(guest) && request(guest, values);
       return pending ? [{ guest, pending }] : [];
     });
 
@@ -81,12 +91,14 @@ function openBulk({ label, warning, fields, request }: Operation, selected: Gues
     const queue = remaining(values).values();
     async function work() {
       for (const { guest, pending } of queue) {
+        failures.delete(guest.vmid);
         report(guest, "Running…");
         try {
           const response = await send(pending);
           if (isUpid(response)) await waitForTask(response);
           report(guest, DONE);
         } catch (error) {
+          failures.add(guest.vmid);
           report(guest, errorText(error));
         }
       }
@@ -94,7 +106,8 @@ function openBulk({ label, warning, fields, request }: Operation, selected: Gues
     await Promise.all(Array.from({ length: PARALLEL }, work));
     const failed = remaining(values).map(({ guest }) => guest.vmid);
     if (failed.length) throw new Error(`${plural(failed.length, "guest")} failed: ${failed.join(", ")}`);
-    toast(`${title}: done`);
+    const skipped = selected.filter(obstacle).length;
+    toast(skipped ? `${title}: ${skipped} skipped` : `${title}: done`, skipped ? "warning" : "ok");
   }
 
   return openForm({
@@ -116,7 +129,9 @@ function openBulk({ label, warning, fields, request }: Operation, selected: Gues
           {
             title: "Result",
             wrap: true,
-            value: (guest) => results.value[guest.vmid] ?? (request(guest, values) ? "Ready" : "Nothing to do"),
+            value: (guest) => outcome(guest, values),
+            render: (guest) =>
+              failures.has(guest.vmid) ? <Problem text={outcome(guest, values)} /> : outcome(guest, values),
           },
         ]}
       />
@@ -130,7 +145,9 @@ export function bulkActions(selected: Guest[]): Action[] {
     return {
       label: operation.label,
       danger: Boolean(operation.warning),
-      disabled: denied && `Requires ${operation.privilege} on /vms/${denied.vmid}`,
+      disabled: denied
+        ? `Requires ${operation.privilege} on /vms/${denied.vmid}`
+        : selected.every(({ node }) => nodeOffline(node)) && nodeOffline(selected[0].node),
       run: () => openBulk(operation, selected),
     };
   });

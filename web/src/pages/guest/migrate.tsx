@@ -1,6 +1,9 @@
-import { type ApiRequest, type Guest, get, post, type Result } from "@/api";
-import { guestLabel, guestPath } from "@/state";
+import { type Signal, signal } from "@preact/signals";
+import { useEffect } from "preact/hooks";
+import { type ApiRequest, type Guest, get, post, type Result, useApi } from "@/api";
+import { guestLabel, guestPath, guests, onlineNodes } from "@/state";
 import { Notice, openForm, storageOptions, type Values } from "@/ui";
+import { Obstacles } from "./Obstacles";
 
 type Preflight = Result<"/nodes/{node}/qemu/{vmid}/migrate">;
 
@@ -20,44 +23,67 @@ function modeText(guest: Guest): string {
     : "The container is shut down for the last pass of the copy, and started on the target.";
 }
 
-export async function migrate(guest: Guest) {
-  const preflight = await get<Preflight>(`${guestPath(guest)}/migrate`);
-  const allowed = preflight.allowed_nodes ?? preflight["allowed-nodes"] ?? [];
-  const refused = (preflight.not_allowed_nodes ?? preflight["not-allowed-nodes"] ?? {}) as Record<
-    string,
-    { reason: string }
-  >;
-  const localDisks = (preflight.local_disks ?? [])
-    .filter((disk) => !("cdrom" in disk && disk.cdrom))
-    .map((disk) => disk.volid);
+function obstacleFor(preflight: Preflight, target: unknown): string | undefined {
+  const refused = preflight.not_allowed_nodes ?? preflight["not-allowed-nodes"] ?? {};
+  return (refused as Record<string, { reason: string }>)[String(target)]?.reason;
+}
+
+const localDisks = (preflight: Preflight) =>
+  (preflight.local_disks ?? []).filter((disk) => !("cdrom" in disk && disk.cdrom)).map((disk) => disk.volid);
+
+/** Shows the result of the preflight check, and repeats the check when the cluster changes. */
+function Check({ guest, target, latest }: { guest: Guest; target: unknown; latest: Signal<Preflight> }) {
+  const { data } = useApi<Preflight>(`${guestPath(guest)}/migrate`);
+  useEffect(() => {
+    if (data) latest.value = data;
+  }, [data]);
+  const [cause, disks] = [obstacleFor(latest.value, target), localDisks(latest.value)];
+  return (
+    <>
+      {cause ? (
+        <Notice tone="warning">
+          <Obstacles guest={guest} cause={cause} />
+        </Notice>
+      ) : (
+        Boolean(target) && <Notice tone="ok">The preflight check passed. {modeText(guest)}</Notice>
+      )}
+      {disks.length > 0 && <Notice>Local disks are copied, which takes longer: {disks.join(", ")}</Notice>}
+    </>
+  );
+}
+
+export async function migrate(opened: Guest) {
+  // A fix in the dialog may stop or resume the guest.
+  const guest = () => guests.value.find(({ id, node }) => id === opened.id && node === opened.node) ?? opened;
+  const latest = signal(await get<Preflight>(`${guestPath(opened)}/migrate`));
+  const allowed = latest.value.allowed_nodes ?? latest.value["allowed-nodes"] ?? [];
+  const targets = [...allowed, ...onlineNodes.value.filter((node) => obstacleFor(latest.value, node))];
   return openForm({
-    title: `Migrate ${guestLabel(guest)}`,
+    title: `Migrate ${guestLabel(opened)}`,
     submitLabel: "Migrate",
     fields: [
-      // A refused node stays selectable, because another target storage may resolve its problem.
       {
         name: "target",
         label: "Target node",
         required: true,
-        options: [...allowed, ...Object.keys(refused).map((value) => ({ value, label: `${value} (check failed)` }))],
+        options: targets,
+        // The check assumes the same storages, so another one may resolve its problem. Maintenance only stops HA.
+        validate: (target, { storage }) =>
+          !storage &&
+          !/^$|is in maintenance$/.test(obstacleFor(latest.value, target) ?? "") &&
+          "Fix the problem below, or choose another node.",
       },
       {
         name: "storage",
         label: "Storage for local disks",
         placeholder: "Same as the source",
         dependsOn: ["target"],
-        advanced: !localDisks.length,
-        options: ({ target }) => storageOptions(target, guest.type === "qemu" ? "images" : "rootdir"),
+        advanced: opened.type === "qemu" && !localDisks(latest.value).length,
+        options: ({ target }) => storageOptions(target, opened.type === "qemu" ? "images" : "rootdir"),
       },
-      { name: "bwlimit", label: "Bandwidth limit (KiB/s)", type: "number", advanced: true },
+      { name: "bwlimit", label: "Bandwidth limit (KiB/s)", type: "number", min: 0, advanced: true },
     ],
-    preview: ({ target }) => (
-      <>
-        {allowed.includes(String(target)) && <Notice tone="ok">The preflight check passed. {modeText(guest)}</Notice>}
-        {refused[String(target)] && <Notice tone="warning">{refused[String(target)].reason}</Notice>}
-        {localDisks.length > 0 && <Notice>Local disks are copied, which takes longer: {localDisks.join(", ")}</Notice>}
-      </>
-    ),
-    request: (values) => migrationRequest(guest, values),
+    preview: ({ target }) => <Check guest={guest()} target={target} latest={latest} />,
+    request: (values) => migrationRequest(guest(), values),
   });
 }

@@ -1,40 +1,21 @@
-import { ArrowRightLeft, Play, Power, RotateCw, Square } from "lucide-preact";
+import { Play, Power, RotateCw, Square, SquareTerminal, Wrench } from "lucide-preact";
 import { type Params, post, url } from "@/api";
 import { plural } from "@/lib/format";
-import { guests, needs, onlineNodes } from "@/state";
+import { guests, link, navigate, needs, nodeOffline, noQuorum } from "@/state";
 import { type Action, confirmAction, Menu, openForm } from "@/ui";
 
-export function drain(node: string): Action {
-  const others = onlineNodes.value.filter((name) => name !== node);
-  return {
-    label: "Migrate all guests",
-    icon: ArrowRightLeft,
-    disabled: needs("/vms", "VM.Migrate") || (!others.length && "No other node is online"),
-    run: () =>
-      openForm({
-        title: `Migrate all guests off ${node}`,
-        submitLabel: "Migrate",
-        intro: "VMs keep running. Running containers are restarted.",
-        fields: [
-          { name: "target", label: "Target node", placeholder: "Spread over all nodes", options: others },
-          { name: "with-local-disks", label: "Copy local disks", type: "checkbox", default: 1 },
-        ],
-        request: (values) => post(url`/nodes/${node}/migrateall`, values),
-      }),
-  };
-}
-
-export function NodeActions({ node }: { node: string }) {
+export function nodeActions(node: string): Action[] {
+  const offline = nodeOffline(node);
   const running = plural(
     guests.value.filter((guest) => guest.node === node && guest.status === "running").length,
     "running guest",
   );
   const request = (route: string, params?: Params) => post(url`/nodes/${node}/${route}`, params);
-  const guestPower = needs("/vms", "VM.PowerMgmt");
+  const guestPower = needs("/vms", "VM.PowerMgmt") ?? offline;
   const power = (label: string, command: string) => ({
     label: `${label} node`,
     danger: true,
-    disabled: needs(`/nodes/${node}`, "Sys.PowerMgmt"),
+    disabled: needs(`/nodes/${node}`, "Sys.PowerMgmt") ?? offline,
     run: () =>
       confirmAction(
         `${label} ${node}`,
@@ -51,27 +32,37 @@ export function NodeActions({ node }: { node: string }) {
       fields: [{ name: "force", label: "Also start all other guests", type: "checkbox" }],
       request: (values) => request("startall", values),
     });
-  return (
-    <Menu
-      label="Actions"
-      actions={[
-        { label: "Start all guests", icon: Play, disabled: guestPower, run: startAll },
-        {
-          label: "Shut down all guests",
-          icon: Square,
-          disabled: guestPower,
-          run: () =>
-            confirmAction(
-              `Shut down all guests on ${node}`,
-              `The node has ${running}. Guests that do not shut down in time are powered off.`,
-              request("stopall"),
-              "Shut down",
-            ),
-        },
-        drain(node),
-        { ...power("Reboot", "reboot"), icon: RotateCw },
-        { ...power("Shut down", "shutdown"), icon: Power },
-      ]}
-    />
-  );
+  return [
+    {
+      label: "Open shell",
+      icon: SquareTerminal,
+      disabled: needs(`/nodes/${node}`, "Sys.Console") ?? offline,
+      run: () => navigate(link("node", node, "shell")),
+    },
+    { label: "Start all guests", icon: Play, startsGroup: true, disabled: guestPower ?? noQuorum(), run: startAll },
+    {
+      label: "Shut down all guests",
+      icon: Square,
+      disabled: guestPower,
+      run: () =>
+        confirmAction(
+          `Shut down all guests on ${node}`,
+          `The node has ${running}. Guests that do not shut down in time are powered off.`,
+          request("stopall"),
+          "Shut down",
+        ),
+    },
+    {
+      label: "Maintenance: migrate all guests",
+      icon: Wrench,
+      disabled: needs("/", "Sys.Audit"),
+      run: () => navigate(link("node", node, "maintenance")),
+    },
+    { ...power("Reboot", "reboot"), icon: RotateCw, startsGroup: true },
+    { ...power("Shut down", "shutdown"), icon: Power },
+  ];
+}
+
+export function NodeActions({ node }: { node: string }) {
+  return <Menu label="Actions" actions={() => nodeActions(node)} />;
 }
