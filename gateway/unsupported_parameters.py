@@ -57,6 +57,8 @@ UNSUPPORTED = (
                 "there is no ZFS over iSCSI storage"),
     Unsupported(_STORAGE, "skip-cert-verification", "there is no ESXi storage"),
     Unsupported(_STORAGE, "authsupported", "set Ceph's authentication in its own config file"),
+    Unsupported(r"(POST|PUT) /cluster/metrics/server/\{id\}", "otel-compression otel-headers otel-max-body-size otel-path "
+                "otel-protocol otel-resource-attributes otel-timeout otel-verify-ssl", "use an InfluxDB or Graphite server"),
     Unsupported(_REALM, "cert certkey", "bind with a password instead of a client certificate"),
     Unsupported(_REALM, "audiences", "the client ID is the only audience"),
     Unsupported(r"POST /access/domains/\{realm\}/sync", "full purge", "use remove-vanished"),
