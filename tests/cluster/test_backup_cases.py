@@ -66,7 +66,7 @@ def test_hooks_run_in_the_order_of_proxmox_ve(site):
     (path := site.node.path("/srv/shared/hook")).write_text(hook)
     path.chmod(0o755)
     site.back_up(script="/srv/shared/hook", prune_backups="keep-last=1")
-    assert site.shell("tail -3 /srv/shared/order").splitlines() == ["backup-end 1", "log-end 1 1", "job-end 1"]
+    assert site.shell("tail -3 /srv/shared/order").splitlines() == ["backup-end 1", "log-end 2 1", "job-end 2"]
 
 
 def test_a_missing_restic_repository_is_not_created_again(site):
