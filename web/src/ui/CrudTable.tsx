@@ -10,6 +10,8 @@ interface CrudProps<T> extends Omit<TableProps<T>, "query" | "rowKey"> {
   path: string;
   /** Parameters of the list request. */
   params?: Params;
+  /** Reload the list this often, for columns that change without an event. */
+  pollMs?: number;
   idKey: keyof T & string;
   /** The name of an item in titles, such as "backup job". */
   noun: string;
@@ -24,6 +26,8 @@ interface CrudProps<T> extends Omit<TableProps<T>, "query" | "rowKey"> {
   /** Load the values to edit. The default is GET `path/ID`. */
   load?: (row: T) => Promise<Values>;
   toCreate?: (values: Values) => Params;
+  /** Create an item with POST `path/ID` instead of POST `path`. */
+  createAtItem?: boolean;
   /** The default is `updateParams`. */
   toUpdate?: (values: Values, initial: Values) => Params;
 }
@@ -31,7 +35,7 @@ interface CrudProps<T> extends Omit<TableProps<T>, "query" | "rowKey"> {
 /** A table with add, edit and remove dialogs for a REST collection. */
 export function CrudTable<T extends object>(props: CrudProps<T>) {
   const { path, idKey, noun, toCreate = (values) => values, toUpdate = updateParams } = props;
-  const query = useApi<T[]>(path, props.params);
+  const query = useApi<T[]>(path, props.params, { pollMs: props.pollMs });
   const itemPath = (row: T) => path + url`/${row[idKey]}`;
   const fieldsFor = (row?: T) => (typeof props.fields === "function" ? props.fields(row) : props.fields);
 
@@ -40,7 +44,10 @@ export function CrudTable<T extends object>(props: CrudProps<T>) {
       title: `Add ${noun}`,
       fields: fieldsFor(),
       submitLabel: "Add",
-      request: (values) => post(path, toCreate(values)),
+      request: (values) =>
+        props.createAtItem
+          ? post(path + url`/${values[idKey] ?? ""}`, toCreate({ ...values, [idKey]: undefined }))
+          : post(path, toCreate(values)),
     });
   const edit = (row: T) =>
     openForm({

@@ -1,0 +1,16 @@
+import { Clock } from "lucide-preact";
+import type { Pages } from "@/pages/registry";
+import { can } from "@/state";
+
+export const pages: Pages = {
+  node: [
+    {
+      id: "time",
+      title: "Time",
+      icon: Clock,
+      order: 61,
+      visible: ({ node }) => can(`/nodes/${node}`, "Sys.Audit"),
+      load: () => import("./Time"),
+    },
+  ],
+};
