@@ -152,15 +152,15 @@ def test_disks_cloud_init_and_bulk_tags(ui, api, client):
     assert (config["ciuser"], config["tags"], config["sata0"]) == ("debian", "prod;web", "none,media=cdrom")
 
 
-def test_notes_are_markdown_but_never_html(ui, client):
+def test_notes_are_markdown_without_scripts(ui, client):
     markup = "<img src=x onerror=alert(1)> [link](javascript:alert(1)) a & b"
     create_vm(client, 107)
     ui.go("guest/107/summary")
     ui.click("Edit notes")
     ui.submit({"Notes": f"**Owner** {markup}"})
     notes = ui.main.locator(".markdown")
-    expect(notes).to_have_text(f"Owner {markup}")
-    assert notes.locator("*").evaluate_all("elements => elements.map(element => element.tagName)") == ["P", "STRONG"]
+    expect(notes).to_have_text("Owner link a & b")
+    assert notes.inner_html().strip() == "<p><strong>Owner</strong>  <a>link</a> a &amp; b</p>"
 
 
 def test_restricted_user_on_a_phone(new_ui, api, client):

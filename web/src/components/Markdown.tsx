@@ -1,77 +1,54 @@
-import { Lexer, type MarkedToken, type Token } from "marked";
-import type { ComponentChildren } from "preact";
+import DOMPurify from "dompurify";
+import { Marked } from "marked";
+import { useLayoutEffect, useRef } from "preact/hooks";
+import "./markdown.css";
 
-const renderAll = (tokens: Token[]) => (tokens as MarkedToken[]).map(renderToken);
+const TAGS =
+  `a abbr b blockquote br caption center code dd del details div dl dt em h1 h2 h3 h4 h5 h6 hr i img ins kbd li
+  mark ol p pre s samp small span strong sub summary sup table tbody td tfoot th thead tr u ul`.split(/\s+/);
+const ATTRIBUTES = ["href", "title", "alt", "align", "colspan", "rowspan", "start", "open"];
+const LINK = /^(?:(?:https?|mailto|tel|ssh|sftp|ftp|smb|rdp|vnc|spice):|#\/)/i;
 
-function renderToken(token: MarkedToken): ComponentChildren {
-  switch (token.type) {
-    case "space":
-      return null;
-    case "br":
-      return <br />;
-    case "hr":
-      return <hr />;
-    case "heading":
-      return <h3>{renderAll(token.tokens)}</h3>;
-    case "paragraph":
-      return <p>{renderAll(token.tokens)}</p>;
-    case "blockquote":
-    case "strong":
-    case "em":
-    case "del":
-      return <token.type>{renderAll(token.tokens)}</token.type>;
-    case "code":
-      return <pre>{token.text}</pre>;
-    case "codespan":
-      return <code>{token.text}</code>;
-    case "escape":
-      return token.text;
-    case "text":
-      return token.tokens ? renderAll(token.tokens) : token.text;
-    case "link":
-      return /^(https?|mailto):/i.test(token.href) ? (
-        <a href={token.href} target="_blank" rel="noreferrer">
-          {renderAll(token.tokens)}
-        </a>
-      ) : (
-        token.raw
-      );
-    case "list": {
-      const items = token.items.map((item) => (
-        <li>
-          {item.task && (item.checked ? "☑ " : "☐ ")}
-          {renderAll(item.tokens)}
-        </li>
-      ));
-      return token.ordered ? <ol start={token.start || 1}>{items}</ol> : <ul>{items}</ul>;
-    }
-    case "table":
-      return (
-        <table>
-          <thead>
-            <tr>
-              {token.header.map((cell) => (
-                <th>{renderAll(cell.tokens)}</th>
-              ))}
-            </tr>
-          </thead>
-          <tbody>
-            {token.rows.map((row) => (
-              <tr>
-                {row.map((cell) => (
-                  <td>{renderAll(cell.tokens)}</td>
-                ))}
-              </tr>
-            ))}
-          </tbody>
-        </table>
-      );
-    default:
-      return token.raw;
-  }
+/** Prepare embedded HTML for the sanitiser. This improves the result; safety does not depend on it. */
+function prepare(html: string): string {
+  return (
+    html
+      // Unknown tags stay visible, because notes contain placeholders such as <hostname>.
+      .replace(/<(\/?)([a-z][^\s/>]*)/gi, (tag, slash, name) =>
+        TAGS.includes(name.toLowerCase()) ? tag : `&lt;${slash}${name}`,
+      )
+      // Even parsing a style or an event handler would be reported as a violation of the content security policy.
+      .replace(/<[a-z][^<>]*>/gi, (tag) => tag.replace(/(?<=\s)(?:style|on[a-z]+)(?=\s*=)/gi, "data-$&"))
+  );
 }
 
-/** Render Markdown from its tokens, never as an HTML string. Embedded HTML and images are shown as text. */
+const marked = new Marked({
+  breaks: true,
+  renderer: { html: ({ text }) => prepare(text), checkbox: ({ checked }) => (checked ? "☑" : "☐") },
+});
+
+function render(text: string): DocumentFragment {
+  const fragment =
+    DOMPurify.sanitize(marked.parse(text, { async: false }), {
+      ALLOWED_TAGS: TAGS,
+      ALLOWED_ATTR: ATTRIBUTES,
+      ADD_URI_SAFE_ATTR: ATTRIBUTES.filter((name) => name !== "href"),
+      ALLOWED_URI_REGEXP: LINK,
+      ALLOW_DATA_ATTR: false,
+      ALLOW_ARIA_ATTR: false,
+      RETURN_DOM_FRAGMENT: true,
+    }) ?? new DocumentFragment();
+  // Loading an image would tell its server who reads the notes.
+  for (const image of fragment.querySelectorAll("img")) image.replaceWith(image.alt);
+  for (const anchor of fragment.querySelectorAll<HTMLAnchorElement>("a[href^='http' i]")) {
+    Object.assign(anchor, { target: "_blank", rel: "noreferrer" });
+  }
+  return fragment;
+}
+
+/** Render Markdown with a sanitised subset of HTML: no scripts, styles, forms or images. */
 export function Markdown({ text }: { text: string }) {
-  return <div class="markdown stack">{renderAll(Lexer.lex(text, { gfm: true, breaks: true }))}</div>;
+  const element = useRef<HTMLDivElement>(null);
+  useLayoutEffect(() => element.current?.replaceChildren(render(text)), [text]);
+  return <div ref={element} class="markdown" />;
 }
