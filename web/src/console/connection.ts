@@ -1,8 +1,12 @@
 /** What the VNC and terminal consoles have in common. */
 import { API_ROOT, encode, post, type Result, send } from "@/api";
+import type { Chord } from "./keystrokes";
 
 export interface Connection {
-  type: (text: string) => void;
+  /** Sends text to a terminal. */
+  type?: (text: string) => void;
+  /** Presses keys on a display. */
+  press?: (chord: Chord) => void;
   /** Buttons for keys that a browser or phone keyboard cannot send. */
   keys: Record<string, () => void>;
   focus: () => void;

@@ -2,7 +2,7 @@
 import { ExternalLink, Keyboard, Maximize } from "lucide-preact";
 import { render } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
-import { errorText, type Guest, get, url } from "@/api";
+import { errorText, type Guest, get, url, useQuery } from "@/api";
 import { session } from "@/api/credentials";
 import { guestPath } from "@/state/cluster";
 import { Button } from "@/ui/Button";
@@ -11,6 +11,7 @@ import "@/styles/base.css";
 import "@/styles/components.css";
 import "@/styles/forms.css";
 import type { Connection, Listener } from "./connection";
+import { SendKeys } from "./SendKeys";
 import "./console.css";
 
 const query = new URLSearchParams(location.search);
@@ -34,31 +35,9 @@ async function connect(screen: HTMLElement, listener: Listener): Promise<Connect
   return client.connect(screen, path, listener);
 }
 
-/** Types a line into the console, for phones and for pasting into a graphical display. */
-function LineInput({ connection }: { connection: Connection }) {
-  const [text, setText] = useState("");
-  function onSubmit(event: Event) {
-    event.preventDefault();
-    connection.type(`${text}\r`);
-    setText("");
-  }
-  return (
-    <form class="toolbar" onSubmit={onSubmit}>
-      <input
-        class="grow"
-        aria-label="Text to send"
-        placeholder="Type or paste, then press Enter"
-        autocapitalize="off"
-        autocomplete="off"
-        spellcheck={false}
-        value={text}
-        onInput={(event) => setText(event.currentTarget.value)}
-      />
-      {Object.entries(connection.keys).map(([label, run]) => (
-        <Button key={label} label={label} run={run} />
-      ))}
-    </form>
-  );
+/** Return the VM's keyboard layout, if it has one and the user may read it. */
+async function loadKeyboard(): Promise<string | undefined> {
+  return (await get<{ keyboard?: string }>(`${await targetPath()}/config`, { current: 1 })).keyboard;
 }
 
 function Console() {
@@ -66,6 +45,7 @@ function Console() {
   const [connection, setConnection] = useState<Connection>();
   const [status, setStatus] = useState(CONNECTING);
   const [showKeys, setShowKeys] = useState(false);
+  const keyboard = useQuery(connection?.press ? "keyboard" : null, loadKeyboard, { live: false }).data;
 
   function reconnect() {
     if (!screen.current) return;
@@ -116,7 +96,7 @@ function Console() {
           />
         )}
       </div>
-      {showKeys && connection && <LineInput connection={connection} />}
+      {showKeys && connection && <SendKeys connection={connection} keyboard={keyboard} />}
       <div ref={screen} class="screen" />
     </main>
   );

@@ -1,17 +1,6 @@
 import RFB from "@novnc/novnc";
 import { type Connection, consoleTicket, type Listener } from "./connection";
-
-const KEYSYMS = { shift: 0xffe1, enter: 0xff0d, tab: 0xff09, escape: 0xff1b, backspace: 0xff08, unicode: 0x1000000 };
-// QEMU maps keysyms to keys of the US layout and does not add Shift itself.
-const NEEDS_SHIFT = /[A-Z~!@#$%^&*()_+{}|:"<>?]/;
-
-function typeCharacter(rfb: RFB, character: string) {
-  const code = character.codePointAt(0) ?? 0;
-  const shifted = NEEDS_SHIFT.test(character);
-  if (shifted) rfb.sendKey(KEYSYMS.shift, null, true);
-  rfb.sendKey(character === "\r" ? KEYSYMS.enter : code + (code > 0xff ? KEYSYMS.unicode : 0), null);
-  if (shifted) rfb.sendKey(KEYSYMS.shift, null, false);
-}
+import { type Chord, KEY } from "./keystrokes";
 
 export async function connect(screen: HTMLElement, path: string, listener: Listener): Promise<Connection> {
   const { address } = await consoleTicket(path, "vncproxy");
@@ -24,15 +13,18 @@ export async function connect(screen: HTMLElement, path: string, listener: Liste
     closed = true;
     listener.onClose();
   });
+  function press(chord: Chord) {
+    for (const [keysym, code] of chord) rfb.sendKey(keysym, code, true);
+    for (const [keysym, code] of chord.toReversed()) rfb.sendKey(keysym, code, false);
+  }
   return {
-    type(text) {
-      for (const character of text) typeCharacter(rfb, character);
-    },
+    press,
     keys: {
-      "Ctrl+Alt+Del": () => rfb.sendCtrlAltDel(),
-      Esc: () => rfb.sendKey(KEYSYMS.escape, null),
-      Tab: () => rfb.sendKey(KEYSYMS.tab, null),
-      Backspace: () => rfb.sendKey(KEYSYMS.backspace, null),
+      "Ctrl+Alt+Del": () => press([KEY.control, KEY.alt, KEY.delete]),
+      Windows: () => press([KEY.windows]),
+      Esc: () => press([KEY.escape]),
+      Tab: () => press([KEY.tab]),
+      Backspace: () => press([KEY.backspace]),
     },
     focus: () => rfb.focus(),
     close: () => closed || rfb.disconnect(),
