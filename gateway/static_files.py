@@ -1,4 +1,4 @@
-"""Serves the built web UI from `gateway/static`. The files are public: they contain no cluster data."""
+"""Serves the built web UI and manual from `gateway/static`. The files are public: they contain no cluster data."""
 
 import os
 import re
@@ -11,13 +11,17 @@ from gateway.errors import ApiError
 
 ROOT = Path(__file__).parent / "static"
 
-_FILE = re.compile(r"/(licenses\.txt|assets/[\w-][\w.-]{0,120}\.(?:js|css|svg|woff2))", re.ASCII)
+_ASSET = r"assets/[\w-][\w.-]{0,120}\.(?:js|css|svg|woff2)"
+_MANUAL = r"manual/(?:[\w-]{1,40}/)?[\w-]{1,120}\.(?:html|css|png)"
+_FILE = re.compile(rf"/(licenses\.txt|{_ASSET}|{_MANUAL})", re.ASCII)
+_DOCUMENTS = ("index.html", "console.html")
 _CONTENT_TYPES = {
     ".html": "text/html; charset=utf-8",
     ".js": "text/javascript; charset=utf-8",
     ".css": "text/css; charset=utf-8",
     ".txt": "text/plain; charset=utf-8",
     ".woff2": "font/woff2",
+    ".png": "image/png",
     ".svg": "image/svg+xml",
 }
 _BASE_POLICY = (
@@ -47,7 +51,7 @@ def respond(name: str) -> web.FileResponse:
     """Return the response for a name from `file_name`. Raises `ApiError` if the file is missing."""
     file = ROOT / name
     if not file.is_file():
-        raise ApiError(404, "the web UI is not built; run 'make web'" if file.suffix == ".html" else "not found")
+        raise ApiError(404, "the web UI is not built; run 'make web'" if name in _DOCUMENTS else "not found")
     return web.FileResponse(
         file,
         headers={

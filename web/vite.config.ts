@@ -2,12 +2,13 @@ import { readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";
 import { gzipSync } from "node:zlib";
 import { defineConfig, type Plugin } from "vite";
+import { manual } from "./manual";
 
 /** Write a .gz file beside each asset, so that the gateway never compresses at run time. */
 const precompress: Plugin = {
   name: "precompress",
   writeBundle({ dir }, bundle) {
-    for (const name of Object.keys(bundle).filter((name) => !name.endsWith(".woff2"))) {
+    for (const name of Object.keys(bundle).filter((name) => !/\.(woff2|png)$/.test(name))) {
       writeFileSync(`${dir}/${name}.gz`, gzipSync(readFileSync(`${dir}/${name}`), { level: 9 }));
     }
   },
@@ -43,7 +44,7 @@ const usedIcons: Plugin = {
 };
 
 export default defineConfig({
-  plugins: [usedIcons, licenses, precompress],
+  plugins: [usedIcons, manual, licenses, precompress],
   resolve: { alias: { "@": fileURLToPath(new URL("src", import.meta.url)) } },
   build: {
     outDir: "../gateway/static",

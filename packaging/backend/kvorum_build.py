@@ -73,7 +73,7 @@ def _build_web_ui() -> None:
     web = Path("web")
     top = [path for path in web.glob("*") if path.name != "node_modules"]
     sources = top + [path for directory in top if directory.is_dir() for path in directory.rglob("*")]
-    sources.append(Path("kvorum/config/os_presets.json"))
+    sources += [Path("kvorum/config/os_presets.json"), *Path("docs").rglob("*")]
     if not _is_outdated(Path("gateway/static/index.html"), sources):
         return
     if shutil.which("npm") is None:

@@ -17,6 +17,12 @@ def test_other_paths_select_no_file(path):
     assert static_files.file_name(path, "") == ""
 
 
+@pytest.mark.parametrize("path", ["/manual/../index.html", "/manual/a/../../x.html", "/manual/", "/manual/a.js"])
+def test_only_pages_of_the_manual_are_selected(path):
+    assert static_files.file_name(path, "") == ""
+    assert static_files.file_name("/manual/operating/ha.html", "") == "manual/operating/ha.html"
+
+
 def test_only_the_console_allows_inline_styles_and_framing(tmp_path, monkeypatch):
     monkeypatch.setattr(static_files, "ROOT", tmp_path)
     (tmp_path / "index.html").touch()
