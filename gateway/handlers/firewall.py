@@ -21,9 +21,7 @@ from kvorum.v1.sdn_pb2_grpc import SdnServiceStub
 _ROW = record({}, is_open=True)
 _COMMENT = text("Comment", optional=True)
 _POSITION = integer("Position of the rule, counted from 0", minimum=0, maximum=1_000_000)
-_UNUSED_POSITION = integer(
-    "Has no effect: a new rule goes first. Use moveto", minimum=0, maximum=1_000_000, optional=True
-)
+_UNUSED_POSITION = integer("Has no effect, as in Proxmox VE. Use position", minimum=0, maximum=1_000_000, optional=True)
 _PATH_PARAMETERS = {
     "node": NODE,
     "vmid": VMID,
@@ -56,6 +54,15 @@ _MEMBER = {"cidr": _PATH_PARAMETERS["cidr"], "nomatch": flag("Exclude the addres
 _DELETE = words("Settings to remove", optional=True)
 _ROLLBACK = integer(
     "Undo the change after this many seconds unless it is confirmed", optional=True, minimum=0, maximum=3600
+)
+_STATUS = record(
+    {
+        "active": flag(),
+        "datacenter": flag("The datacenter's firewall is on"),
+        "unconfirmed": flag(),
+        "problems": many(text()),
+        "hidden": many(record({"section": text(), "pos": integer(), "by": integer()}), "Rules that never apply"),
+    }
 )
 
 
@@ -153,7 +160,11 @@ def _entries(path: str, template: str, noun: str, key: str, fields: Mapping[str,
 
     def create(call: Call) -> dict[str, object]:
         # Proxmox VE puts a new rule first whatever `pos` says, and its clients then move the first rule.
-        return {"section": section(call), "fields": _given(call, fields), "position": 0 if key == "pos" else None}
+        return {
+            "section": section(call),
+            "fields": _given(call, fields),
+            "position": call.integer("position") if key == "pos" else None,
+        }
 
     def target(call: Call) -> dict[str, object]:
         return {"section": section(call), "key": str(call.parameters[key])}
@@ -169,8 +180,8 @@ def _entries(path: str, template: str, noun: str, key: str, fields: Mapping[str,
     one = f"{path}/{{{'cidr...' if key == 'cidr' else key}}}"
     yield _operation("GET", path, f"List every {noun}", read, result=many(_ROW))
     yield _operation("GET", one, f"Read one {noun}", read, result=_ROW)
-    unused = {"pos": _UNUSED_POSITION} if key == "pos" else {}
-    yield _edit("POST", path, f"Add one {noun}", create, {**fields, **unused})
+    placing = {"pos": _UNUSED_POSITION, "position": _POSITION.as_optional()} if key == "pos" else {}
+    yield _edit("POST", path, f"Add one {noun}", create, {**fields, **placing})
     yield _edit("PUT", one, f"Change one {noun}", update, changes)
     yield _edit("DELETE", one, f"Delete one {noun}", target, {})
 
@@ -243,7 +254,13 @@ async def _references(call: Call) -> Value:
 
 async def _status(call: Call) -> Value:
     found = await _ask(call, "GetFirewallStatus")
-    return {"active": int(found.active), "unconfirmed": int(found.unconfirmed), "problems": list(found.problems)}
+    return {
+        "active": int(found.active),
+        "datacenter": int(found.datacenter_enabled),
+        "unconfirmed": int(found.unconfirmed),
+        "problems": list(found.problems),
+        "hidden": [{"section": one.section, "pos": one.position, "by": one.hidden_by} for one in found.hidden_rules],
+    }
 
 
 async def _confirm(call: Call) -> Value:
@@ -285,9 +302,8 @@ def _routes(base: str, level: Level) -> Iterator[Operation]:
         lambda call: {"section": "options", "fields": _given(call, options)},
         options | {"delete": _DELETE},
     )
-    status = record({"active": flag(), "unconfirmed": flag(), "problems": many(text())})
     yield _operation(
-        "GET", f"{base}/status", "Read the firewall's status", _status, rpc="GetFirewallStatus", result=status
+        "GET", f"{base}/status", "Read the firewall's status", _status, rpc="GetFirewallStatus", result=_STATUS
     )
     yield _operation("POST", f"{base}/confirm", "Cancel the rollback of a change", _confirm, rpc="ConfirmFirewall")
     if level in ("cluster", "guest"):

@@ -1,12 +1,12 @@
 import { useState } from "preact/hooks";
-import { type Guest, get, post, put, type Result, url, useApi } from "@/api";
+import { type Guest, get, put, type Result, url, useApi } from "@/api";
 import { yesNo } from "@/lib/format";
 import { can, guestPath, needs } from "@/state";
-import { Button, Card, Facts, Loaded, Notice, openForm, runRequest, updateParams, type Values } from "@/ui";
-import { OPTIONS, packetFields, type Target, TRACKING } from "./fields";
-import { Aliases, IpSets, Rules, SecurityGroups } from "./Sections";
-
-const ROLLBACK_SECONDS = 60;
+import { Button, Card, Facts, Loaded, listOptions, Notice, openForm, updateParams, type Values } from "@/ui";
+import { Checklist, nicsOf } from "./Checklist";
+import { LOG_LABELS, OPTIONS, packetFields, ROLLBACK_SECONDS, type Target, TRACKING } from "./fields";
+import { Rules } from "./Rules";
+import { Aliases, IpSets, SecurityGroups } from "./Sections";
 
 interface Props {
   node?: string;
@@ -23,6 +23,11 @@ function place({ node, guest, vnet }: Props): [level: Target["level"], path: str
     : ["cluster", "/cluster", "/", "Sys.Modify"];
 }
 
+function interfaceOptions({ node, guest }: Props): Target["interfaces"] {
+  if (guest) return async () => nicsOf(await get<Values>(`${guestPath(guest)}/config`));
+  return node ? listOptions(url`/nodes/${node}/network`, "iface") : undefined;
+}
+
 const isOfNodes = (level: Target["level"]) => level === "cluster" || level === "node";
 
 /** The firewall of a vnet, a guest, a node or, without any of them, the datacenter. */
@@ -37,22 +42,19 @@ export default function Firewall(props: Props) {
     level,
     base,
     extra: isOfNodes(level) && status?.active ? { rollback: ROLLBACK_SECONDS } : {},
-    disabled: status?.unconfirmed ? "Confirm the last change first." : denied,
+    disabled: status?.unconfirmed ? "Keep or revert the last change first." : denied,
+    hidden: status?.hidden,
+    interfaces: interfaceOptions(props),
   };
+  const inactive = status?.active ? undefined : status?.problems[0];
+  // For a guest, the checklist says which switch is off.
+  const problems = status?.problems.filter((problem) => !(props.guest && /firewall is off/.test(problem)));
   return (
     <>
-      {!!status?.unconfirmed && (
-        <Notice tone="warning">
-          <p>
-            The last change will be rolled back unless you keep it. Open connections are not affected, so first check
-            that you can open a new one.
-          </p>
-          <Button label="Keep the change" primary disabled={denied} run={() => runRequest(post(`${base}/confirm`))} />
-        </Notice>
-      )}
-      {status?.problems.map((problem) => (
+      {props.guest && status && <Checklist guest={props.guest} target={target} status={status} />}
+      {problems?.map((problem) => (
         <Notice key={problem} tone="warning">
-          {status.active ? problem : `Not filtering: ${problem}.`}
+          {problem === inactive ? `Not filtering: ${problem}.` : problem}
         </Notice>
       ))}
       <Rules target={target} />
@@ -82,7 +84,7 @@ function Options({ target }: { target: Target }) {
   const facts = (options: Values) =>
     fields.map(({ name, label, type }) => [
       label,
-      type === "checkbox" ? yesNo(options[name]) : (options[name] ?? "Default"),
+      type === "checkbox" ? yesNo(options[name]) : (LOG_LABELS[String(options[name])] ?? options[name] ?? "Default"),
     ]);
   return (
     <Card title="Options" toolbar={query.data && <Button label="Edit options" disabled={target.disabled} run={edit} />}>

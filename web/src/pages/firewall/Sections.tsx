@@ -10,12 +10,12 @@ import {
   confirmAction,
   type Field,
   openForm,
-  runRequest,
   Table,
   updateParams,
   type Values,
 } from "@/ui";
-import { COMMENT, ruleFields, type Target } from "./fields";
+import { COMMENT, type Target } from "./fields";
+import { Rules } from "./Rules";
 
 interface EntriesProps {
   target: Target;
@@ -31,7 +31,7 @@ interface EntriesProps {
 
 const COMMENT_COLUMN = { title: "Comment", value: "comment", secondary: true };
 
-/** Unlike CrudTable, this sends the row's digest with every change, because another edit shifts rule positions. */
+/** Unlike CrudTable, this sends the row's digest and the target's parameters with every change. */
 function Entries({ target: { disabled, extra }, title, noun, path, idKey, fields, columns, open }: EntriesProps) {
   const query = useApi<Values[]>(path);
   const add = () =>
@@ -43,7 +43,7 @@ function Entries({ target: { disabled, extra }, title, noun, path, idKey, fields
     });
 
   function actions(row: Values): Action[] {
-    const [id, pos, params] = [String(row[idKey]), Number(row.pos), { digest: row.digest, ...extra }];
+    const [id, params] = [String(row[idKey]), { digest: row.digest, ...extra }];
     const item = path + url`/${id}`;
     const edit = () =>
       openForm({
@@ -52,17 +52,10 @@ function Entries({ target: { disabled, extra }, title, noun, path, idKey, fields
         fields: fields.map((field) => ({ ...field, readOnly: field.name === idKey })),
         request: (values, initial) => put(item, { ...updateParams(values, initial), ...params }),
       });
-    const move = (label: string, moveto: number) => ({
-      label,
-      disabled,
-      run: () => runRequest(put(item, { moveto, ...params })),
-    });
     const remove = () =>
       confirmAction(`Remove ${noun} ${id}`, `The ${noun} no longer applies to new connections.`, del(item, params));
     return [
       open ? { label: "Open", run: () => open(id) } : { label: "Edit", disabled, run: edit },
-      ...(pos > 0 ? [move("Move up", pos - 1)] : []),
-      ...(pos + 1 < (query.data?.length ?? 0) ? [move("Move down", pos + 2)] : []),
       { label: "Remove", disabled, danger: true, run: remove },
     ];
   }
@@ -76,33 +69,6 @@ function Entries({ target: { disabled, extra }, title, noun, path, idKey, fields
       actions={actions}
       empty={`No ${noun} has been added.`}
       toolbar={<Button label={`Add ${noun}`} icon={Plus} disabled={disabled} run={add} />}
-    />
-  );
-}
-
-export function Rules({ target, group }: { target: Target; group?: string }) {
-  const service = (rule: Values) =>
-    [rule.macro, rule.proto, rule.dport, rule["icmp-type"], rule.sport && `from ${rule.sport}`]
-      .filter(Boolean)
-      .join(" ");
-  return (
-    <Entries
-      target={target}
-      title={group ? `Rules of ${group}` : "Rules"}
-      noun="rule"
-      idKey="pos"
-      path={target.base + (group ? url`/groups/${group}` : "/rules")}
-      fields={ruleFields(target, !!group)}
-      columns={[
-        { title: "Position", value: "pos", secondary: true },
-        { title: "On", value: (rule) => yesNo(rule.enable) },
-        { title: "Type", value: "type" },
-        { title: "Action", value: (rule) => `${rule.action}${rule.errors ? " (invalid)" : ""}` },
-        { title: "Service", value: service },
-        { title: "Source", value: "source", secondary: true },
-        { title: "Destination", value: "dest", secondary: true },
-        { title: "Interface", value: "iface", secondary: true },
-      ]}
     />
   );
 }

@@ -1,6 +1,6 @@
 /** Form fields of firewall options, rules and packets. */
-import type { Params } from "@/api";
-import { type Field, listOptions, type Values } from "@/ui";
+import type { Params, Result } from "@/api";
+import { type Field, labelled, listOptions, type Option, type Values } from "@/ui";
 
 /** One firewall. `extra` is added to every change, and `disabled` says why none is possible. */
 export interface Target {
@@ -8,10 +8,25 @@ export interface Target {
   base: string;
   extra: Params;
   disabled?: string;
+  hidden?: Result<"/cluster/firewall/status">["hidden"];
+  /** The names that a rule's interface can have. */
+  interfaces?: () => Promise<Option[]>;
 }
 
+export const ROLLBACK_SECONDS = 60;
 const ACTIONS = ["ACCEPT", "DROP", "REJECT"];
-const LOG_LEVELS = ["nolog", "debug", "info", "notice", "warning", "err", "crit", "alert", "emerg"];
+export const LOG_LABELS: Record<string, string> = {
+  nolog: "No logging",
+  debug: "Debug",
+  info: "Info",
+  notice: "Notice",
+  warning: "Warning",
+  err: "Error",
+  crit: "Critical",
+  alert: "Alert",
+  emerg: "Emergency",
+};
+const LOG_LEVELS = labelled(LOG_LABELS);
 const PROTOCOL: Field = {
   name: "proto",
   label: "Protocol",
@@ -26,6 +41,12 @@ const choice = (name: string, label: string, options: Field["options"]): Field =
   label,
   options,
   required: true,
+});
+const networkInterface = (target: Target): Field => ({
+  name: "iface",
+  label: "Interface",
+  type: "text",
+  options: target.interfaces,
 });
 const directions = ({ level }: Target) =>
   level === "vnet" ? ["forward"] : level === "guest" ? ["in", "out"] : ["in", "out", "forward"];
@@ -85,7 +106,7 @@ export function ruleFields(target: Target, inGroup: boolean): Field[] {
     COMMENT,
     { name: "sport", label: "Source ports", advanced: true, when },
     { name: "icmp-type", label: "ICMP type", advanced: true, when },
-    { name: "iface", label: "Interface", advanced: true, when: () => !inGroup && target.level !== "vnet" },
+    { ...networkInterface(target), advanced: true, when: () => !inGroup && target.level !== "vnet" },
     { name: "log", label: "Log level", options: LOG_LEVELS, advanced: true, when },
   ];
 }
@@ -93,7 +114,7 @@ export function ruleFields(target: Target, inGroup: boolean): Field[] {
 export function packetFields(target: Target): Field[] {
   return [
     { ...choice("direction", "Direction", directions(target)), default: directions(target)[0] },
-    { name: "iface", label: "Interface", placeholder: target.level === "guest" ? "net0" : "" },
+    { ...networkInterface(target), placeholder: target.level === "guest" ? "net0" : "" },
     { name: "source", label: "Source address", required: true },
     { name: "dest", label: "Destination address", required: true },
     { ...PROTOCOL, default: "tcp" },

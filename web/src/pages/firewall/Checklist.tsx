@@ -1,0 +1,88 @@
+import { type Guest, put, send, useApi } from "@/api";
+import { parseProperties } from "@/lib/properties";
+import { can, guestPath, link, needs } from "@/state";
+import { Badge, Card, isChecked, openForm, type Values } from "@/ui";
+import { ROLLBACK_SECONDS, type Target } from "./fields";
+import { Switch } from "./Switch";
+
+const CLUSTER_OPTIONS = "/cluster/firewall/options";
+
+export const nicsOf = (config: Values = {}) =>
+  Object.keys(config)
+    .filter((key) => /^net\d+$/.test(key))
+    .sort();
+
+function setDatacenter(enable: boolean) {
+  const label = enable ? "Enable" : "Disable";
+  return openForm({
+    title: `${label} the datacenter firewall`,
+    submitLabel: label,
+    danger: true,
+    intro: enable
+      ? `The firewalls of all nodes and guests start to filter. The change is rolled back unless you keep it within ${ROLLBACK_SECONDS} seconds.`
+      : "The firewalls of all nodes and guests stop filtering.",
+    request: () => put(CLUSTER_OPTIONS, { enable, rollback: enable ? ROLLBACK_SECONDS : undefined }),
+  });
+}
+
+/** The three switches that must all be on before a guest's rules apply. */
+export function Checklist({ guest, target, status }: { guest: Guest; target: Target; status: Values }) {
+  const configPath = `${guestPath(guest)}/config`;
+  const config = useApi<Values>(configPath).data;
+  const options = useApi<Values>(`${target.base}/options`).data;
+  if (!config || !options) return null;
+
+  const nics = nicsOf(config);
+  const isFiltered = (key: string) => isChecked(parseProperties(config[key]).firewall);
+  function setNic(key: string, on: boolean) {
+    const others = String(config?.[key])
+      .split(",")
+      .filter((part) => !part.startsWith("firewall="));
+    return send(put(configPath, { [key]: [...others, `firewall=${Number(on)}`].join(","), digest: config?.digest }));
+  }
+  const state = status.active ? <Badge tone="ok">Filtering</Badge> : <Badge tone="warning">Not filtering</Badge>;
+  return (
+    <Card title="Status" toolbar={state}>
+      <p class="muted">The rules apply only when all three are on.</p>
+      <ol class="switches">
+        <li>
+          <Switch
+            label="Datacenter firewall"
+            on={Boolean(status.datacenter)}
+            disabled={needs("/", "Sys.Modify")}
+            set={setDatacenter}
+          />
+          <small>
+            For all nodes and guests.{" "}
+            {can("/", "Sys.Audit") && (
+              <a class="fix" href={link("datacenter", "firewall")}>
+                Show its rules
+              </a>
+            )}
+          </small>
+        </li>
+        <li>
+          <Switch
+            label="Guest firewall"
+            on={Boolean(options.enable)}
+            disabled={target.disabled}
+            set={(enable) => send(put(`${target.base}/options`, { enable, digest: options.digest }))}
+          />
+          <small>Incoming connections that match no rule: {String(options.policy_in)}.</small>
+        </li>
+        <li>
+          {nics.map((key) => (
+            <Switch
+              key={key}
+              label={`Filter ${key} (${parseProperties(config[key]).bridge ?? "no bridge"})`}
+              on={isFiltered(key)}
+              disabled={needs(`/vms/${guest.vmid}`, "VM.Config.Network")}
+              set={(on) => setNic(key, on)}
+            />
+          ))}
+          <small>{nics.length ? "Each network device has its own switch." : "The guest has no network device."}</small>
+        </li>
+      </ol>
+    </Card>
+  );
+}
