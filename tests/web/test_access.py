@@ -21,7 +21,14 @@ def test_group_is_added_edited_and_removed(ui, api):
 def test_user_gets_a_role_that_is_explained(ui):
     ui.go("datacenter/users")
     ui.click("Add user")
-    ui.submit({"User name": "auditor", "Password": "auditor-password", "Expires": "2090-01-31"})
+    ui.submit(
+        {
+            "User name": "auditor",
+            "Password": "auditor-password",
+            "Repeat password": "auditor-password",
+            "Expires": "2090-01-31",
+        }
+    )
     expect(ui.row("auditor@pve")).to_contain_text("2090-01-31")
     ui.go("datacenter/roles")
     ui.click("Add role")
@@ -34,6 +41,21 @@ def test_user_gets_a_role_that_is_explained(ui):
     explanation.get_by_label("Path").fill("/vms/100")
     expect(explanation.get_by_role("list")).to_contain_text("Viewer")
     expect(explanation.locator(".badge")).to_have_text(["VM.Audit", "VM.Console"])
+
+
+def test_reducing_ones_own_rights_needs_consent(ui, api, admin):
+    ui.go("storage/n1/local/permissions")
+    ui.click("Add permission")
+    ui.wait_until_loaded()
+    expect(ui.field("Name")).to_have_value("")
+    ui.fill({"Name": admin.user})
+    expect(ui.dialog).to_contain_text("This reduces your own rights")
+    ui.dialog.locator("[type=submit]").click(force=True)
+    assert "/storage/local" not in [grant["path"] for grant in api.access.acl.get()]
+    ui.fill({"Reduce my own rights": True, "Role": "NoAccess"})
+    expect(ui.field("Reduce my own rights")).not_to_be_checked()
+    ui.fill({"Role": "Administrator"})
+    expect(ui.dialog).not_to_contain_text("your own rights")
 
 
 def test_new_token_shows_a_working_secret(ui):

@@ -1,5 +1,6 @@
 """The network and SDN pages."""
 
+import pytest
 from playwright.sync_api import expect
 
 
@@ -13,10 +14,29 @@ def test_a_bridge_is_staged_applied_and_confirmed(ui, api, client):
     ui.click("Apply changes")
     ui.submit()
     ui.click("Keep the change")
-    expect(ui.main).not_to_contain_text("Pending changes")
+    expect(ui.main).not_to_contain_text("+iface vmbr5")
     assert network("vmbr5").get()["active"]
     network("vmbr5").delete()
     client.tasks.wait(network.put())
+
+
+@pytest.mark.soak
+def test_the_rollback_on_another_node_is_announced(ui, api, client, lab):
+    node = lab.nodes[-1].name
+    network = api.nodes(node).network
+    network.post(iface="vmbr6", type="bridge", autostart=1)
+    client.tasks.wait(network.put(rollback=600))
+    expect(ui.page.locator(".rollback")).to_contain_text(f"network of {node} will be rolled back")
+    ui.click("Revert now")
+    expect(ui.page.locator(".rollback")).to_have_count(0)
+    assert "vmbr6" not in [row["iface"] for row in network.get()]
+
+    network.post(iface="vmbr6", type="bridge", autostart=1)
+    client.tasks.wait(network.put(rollback=1))
+    expect(ui.page.locator(".rollback")).to_contain_text(f"network of {node} was rolled back")
+    ui.go(f"node/{node}/network")
+    ui.add("Revert")
+    expect(ui.page.locator(".rollback")).to_have_count(0)
 
 
 def test_a_vnet_is_added_and_applied(ui, client):

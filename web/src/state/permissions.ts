@@ -1,5 +1,6 @@
 /** The user's privileges. They only decide what the UI offers; the agent authorizes every request. */
 import { signal } from "@preact/signals";
+import { session } from "@/api/credentials";
 
 /** Maps each ACL path to its privileges, with 1 for those that propagate. */
 export type Permissions = Record<string, Record<string, number>>;
@@ -22,3 +23,6 @@ export function canAnywhere(...privileges: string[]): boolean {
 export function needs(path: string, ...privileges: string[]): string | undefined {
   return can(path, ...privileges) ? undefined : `Requires ${privileges.join(" or ")} on ${path}`;
 }
+
+/** Like `needs`, for actions that no role allows. */
+export const needsRoot = () => (session.value?.user === "root@pam" ? undefined : "Requires a login as root@pam");

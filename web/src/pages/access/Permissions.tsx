@@ -1,7 +1,7 @@
 import { Plus } from "lucide-preact";
 import { useState } from "preact/hooks";
-import { type Guest, put, type Result, type Row, type Storage, useApi } from "@/api";
-import { capitalize, yesNo } from "@/lib/format";
+import { type Guest, put, type Result, type Storage, useApi } from "@/api";
+import { capitalize, plural, yesNo } from "@/lib/format";
 import { canAnywhere, guests, nodes, permissions, session, storages } from "@/state";
 import {
   Badge,
@@ -18,9 +18,8 @@ import {
   type Values,
 } from "@/ui";
 import { FormField } from "@/ui/FormField";
+import { type Grant, loadOwnRights } from "./ownRights";
 import { loadTokens } from "./Tokens";
-
-type Grant = Row<"/access/acl">;
 
 const MAX_SUGGESTED_GUESTS = 100;
 const SUBJECTS: Record<string, () => Promise<string[]>> = {
@@ -47,7 +46,19 @@ const USER: Field = {
   options: async () => [...(await SUBJECTS.users()), ...(await SUBJECTS.tokens())],
 };
 
-function add(path?: string) {
+function LossWarning({ lost, path }: { lost: string[]; path: unknown }) {
+  const named = lost.length > 6 ? `${lost.slice(0, 5).join(", ")} and ${lost.length - 5} more` : lost.join(", ");
+  return (
+    <Notice tone="warning">
+      <strong>This reduces your own rights.</strong> The role replaces those that you inherit, so you lose{" "}
+      {plural(lost.length, "privilege")} on {String(path)}: {named}.{" "}
+      {lost.includes("Permissions.Modify") && "You may be unable to remove this permission again."}
+    </Notice>
+  );
+}
+
+async function add(path?: string) {
+  const { lostBy } = await loadOwnRights();
   return openForm({
     title: "Add permission",
     submitLabel: "Add",
@@ -73,19 +84,33 @@ function add(path?: string) {
         name: "subject",
         label: "Name",
         required: true,
+        placeholder: "Select…",
         dependsOn: ["kind"],
         options: ({ kind }) => SUBJECTS[String(kind)](),
       },
       { name: "propagate", label: "Also apply to everything below this path", type: "checkbox", default: 1 },
+      {
+        name: "consent",
+        label: "Reduce my own rights",
+        type: "checkbox",
+        wide: true,
+        resetOn: ["path", "roles", "subject"],
+        when: (values) => lostBy(values).length,
+        note: (values) => <LossWarning lost={lostBy(values)} path={values.path} />,
+      },
     ],
-    request: ({ kind, subject, ...values }) => put("/access/acl", { ...values, [String(kind)]: subject }),
+    blocked: (values) => lostBy(values).length > 0 && !values.consent && "Confirm that you reduce your own rights.",
+    request: ({ kind, subject, consent: _consent, ...values }) =>
+      put("/access/acl", { ...values, [String(kind)]: subject }),
   });
 }
 
-function remove({ path, ugid, roleid, type }: Grant) {
+async function remove({ path, ugid, roleid, type }: Grant) {
+  const isOwn = (await loadOwnRights()).isOwn({ type, ugid }) && roleid !== "NoAccess";
+  const warning = " This permission applies to you. You may lose the right to add it again.";
   return confirmAction(
     "Remove permission",
-    `${ugid} loses the role ${roleid} on ${path}.`,
+    `${ugid} loses the role ${roleid} on ${path}.${isOwn ? warning : ""}`,
     put("/access/acl", { path, roles: roleid, [`${type}s`]: ugid, delete: 1 }),
   );
 }

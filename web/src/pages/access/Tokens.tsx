@@ -40,8 +40,21 @@ export async function loadTokens() {
   );
 }
 
+function showSecret(token: Result<"/access/users/{userid}/token/{tokenid}", "post">) {
+  showDialog(
+    "API token",
+    <>
+      <Notice tone="warning">Store the secret now. It is not shown again.</Notice>
+      <h3>Token ID</h3>
+      <Copyable text={token["full-tokenid"]} />
+      <h3>Secret</h3>
+      <Copyable text={token.value} />
+    </>,
+  );
+}
+
 function add() {
-  return openForm<Result<"/access/users/{userid}/token/{tokenid}", "post">>({
+  return openForm({
     title: "Add API token",
     submitLabel: "Add",
     fields: [
@@ -56,17 +69,7 @@ function add() {
       ...FIELDS,
     ],
     request: ({ userid, tokenid, ...values }) => post(tokenPath({ userid, tokenid }), values),
-    onDone: (token) =>
-      showDialog(
-        "API token",
-        <>
-          <Notice tone="warning">Store the secret now. It is not shown again.</Notice>
-          <h3>Token ID</h3>
-          <Copyable text={token["full-tokenid"]} />
-          <h3>Secret</h3>
-          <Copyable text={token.value} />
-        </>,
-      ),
+    onDone: showSecret,
   });
 }
 
@@ -82,6 +85,19 @@ function actions(token: Token): Action[] {
           fields: FIELDS,
           initial: token,
           request: (values, initial) => put(tokenPath(token), overwriteParams(values, initial)),
+        }),
+    },
+    {
+      label: "Renew secret",
+      disabled,
+      run: () =>
+        openForm({
+          title: `Renew ${token.id}`,
+          submitLabel: "Renew",
+          danger: true,
+          intro: "The current secret stops working immediately. The token keeps its permissions.",
+          request: () => put(tokenPath(token), { regenerate: 1 }),
+          onDone: showSecret,
         }),
     },
     {

@@ -1,15 +1,24 @@
 import { get, type Result, type Row, url } from "@/api";
 import { dateTime, splitList } from "@/lib/format";
 import { canAnywhere } from "@/state";
-import { CrudTable, type Field, listOptions, overwriteParams, Status, showDialog } from "@/ui";
+import { CrudTable, type Field, listOptions, overwriteParams, Status, showDialog, type Values } from "@/ui";
 import { changePassword, SecondFactors } from "./Security";
 
 type User = Row<"/access/users">;
 
+const hasPassword = ({ realm }: Values) => realm === "pve";
 const IDENTITY: Field[] = [
   { name: "name", label: "User name", required: true, errorKey: "userid" },
   { name: "realm", label: "Realm", required: true, default: "pve", options: listOptions("/access/domains", "realm") },
-  { name: "password", label: "Password", type: "password", wide: true, when: (values) => values.realm === "pve" },
+  { name: "password", label: "Password", type: "password", when: hasPassword },
+  {
+    name: "repeat",
+    label: "Repeat password",
+    type: "password",
+    when: (values) => hasPassword(values) && values.password,
+    required: true,
+    validate: (value, { password }) => value !== password && "The passwords differ.",
+  },
 ];
 const DETAILS: Field[] = [
   { name: "firstname", label: "First name" },
@@ -38,7 +47,7 @@ export default function Users() {
       disabled={disabled}
       load={load}
       fields={(user) => (user ? DETAILS : [...IDENTITY, ...DETAILS])}
-      toCreate={({ name = "", realm, ...values }) => ({ userid: `${name}@${realm}`, ...values })}
+      toCreate={({ name = "", realm, repeat: _repeat, ...values }) => ({ userid: `${name}@${realm}`, ...values })}
       toUpdate={overwriteParams}
       removal={({ userid }) => `The password, second factors, API tokens and permissions of ${userid} are deleted.`}
       actions={(user) => [

@@ -12,6 +12,7 @@ import {
   toast,
   type Values,
 } from "@/ui";
+import { showIncludedVolumes } from "./IncludedVolumes";
 import { Coverage } from "./Coverage";
 import { type BackupOptions, backupFields, loadOptions, OPTIONS_PATH, selectsGuests } from "./fields";
 import { LastResult, lastSuccess } from "./results";
@@ -73,7 +74,10 @@ export default function Jobs() {
         fields={(job) => (options ? fields(options, job) : [])}
         load={load}
         removal={({ id }) => `${id} no longer runs. Its backups stay.`}
-        actions={(job) => [{ label: "Run now", disabled: disabled || job.problem, run: () => runNow(job) }]}
+        actions={(job) => [
+          { label: "Run now", disabled: disabled || job.problem, run: () => runNow(job) },
+          { label: "Show disks", run: () => showIncludedVolumes(job.id) },
+        ]}
         columns={[
           { title: "Name", value: "id" },
           { title: "Schedule", value: "schedule", secondary: true },

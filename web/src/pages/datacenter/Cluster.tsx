@@ -2,9 +2,10 @@ import { Plus } from "lucide-preact";
 import { post, type Result, useApi } from "@/api";
 import { shellCommand } from "@/lib/cli";
 import { dateTime, plural } from "@/lib/format";
-import { can, link, session } from "@/state";
+import { can, link, needsRoot } from "@/state";
 import { Badge, Button, Card, Copyable, Facts, labelled, Notice, openForm, Status, showDialog, Table } from "@/ui";
 import { ClusterLinks } from "./ClusterLinks";
+import { memberActions } from "./members";
 
 function addNode(address?: string) {
   return openForm<Result<"/cluster/config/join-token", "post">>({
@@ -80,19 +81,18 @@ export default function Cluster() {
     { live: false },
   ).data?.pveversion;
   const members = data?.filter(({ type }) => type === "node");
-  const disabled =
-    session.value?.user !== "root@pam" && "Only root@pam can add nodes. On a node, run: kvorum cluster token";
   return (
     <>
       <Table
         title="Members"
         query={{ data: members, error }}
+        actions={memberActions}
         toolbar={
           <Button
             label="Add node"
             icon={Plus}
             primary
-            disabled={disabled}
+            disabled={needsRoot()}
             run={() => addNode(members?.find(({ local }) => local)?.ip)}
           />
         }

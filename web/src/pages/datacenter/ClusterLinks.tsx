@@ -1,6 +1,6 @@
 import { Plus } from "lucide-preact";
 import { del, put, type Row, useApi } from "@/api";
-import { session } from "@/state";
+import { needsRoot } from "@/state";
 import { Badge, Button, confirmAction, type Field, openForm, Status, Table } from "@/ui";
 
 type Link = Row<"/cluster/config/links">;
@@ -37,7 +37,7 @@ export function ClusterLinks() {
   const query = useApi<Link[]>(PATH);
   const rows = query.data ?? [];
   const free = NUMBERS.find((number) => rows.every(({ link }) => link !== number));
-  const disabled = session.value?.user !== "root@pam" && "Only root@pam can change links. See: kvorum cluster link";
+  const disabled = needsRoot();
   const remove = (label: string, title: string, link: number, nodes?: string) => ({
     label,
     disabled: disabled || (link === 0 && "Link 0 cannot be removed"),

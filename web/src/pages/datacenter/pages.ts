@@ -1,4 +1,4 @@
-import { Bell, Gauge, ListChecks, ScrollText, Settings, Usb, Waypoints } from "lucide-preact";
+import { Bell, Gauge, ListChecks, Logs, ScrollText, Settings, Usb, Waypoints } from "lucide-preact";
 import type { Pages } from "@/pages/registry";
 import { can } from "@/state";
 
@@ -26,6 +26,15 @@ export const pages: Pages = {
       load: () => import("./Notifications"),
     },
     { id: "tasks", title: "Tasks", icon: ListChecks, order: 80, group: "Activity", load: () => import("./Tasks") },
+    {
+      id: "log",
+      title: "Cluster log",
+      icon: Logs,
+      order: 83,
+      group: "Activity",
+      visible,
+      load: () => import("./ClusterLog"),
+    },
     {
       id: "audit",
       title: "Audit log",

@@ -1,5 +1,6 @@
 import { get, post, type Result, type Row, url, useApi } from "@/api";
 import { bytes } from "@/lib/format";
+import { STORAGE_NAME } from "@/pages/storage/pickers";
 import { needs } from "@/state";
 import { labelled, openForm, showDialog, Table } from "@/ui";
 
@@ -12,7 +13,7 @@ function createStorage(node: string, { devpath }: Disk, unused: string[]) {
     intro: "The disk is formatted. A disk that holds data is refused.",
     submitLabel: "Create",
     fields: [
-      { name: "name", label: "Name", required: true },
+      { name: "name", label: "Name", required: true, ...STORAGE_NAME },
       { name: "type", label: "Type", options: labelled(types), default: "lvmthin", required: true },
       {
         name: "filesystem",

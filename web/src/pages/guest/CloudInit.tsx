@@ -1,6 +1,6 @@
-import { type Guest, put } from "@/api";
+import { type Guest, get, put } from "@/api";
 import { guestLabel, guestPath } from "@/state";
-import { Button, type Field, openForm, runRequest, toast, updateParams } from "@/ui";
+import { Button, type Field, openForm, runRequest, showDialog, toast, updateParams } from "@/ui";
 import { blocked, type Config, configPath, loadConfig } from "./config";
 import { DEVICES, deviceOf } from "./devices";
 import { addCloudInitDrive } from "./disks";
@@ -62,6 +62,13 @@ function settings(guest: Guest, config: Config): Setting[] {
   ];
 }
 
+async function showDocuments(guest: Guest) {
+  const read = async (type: string) =>
+    `# ${type}\n${await get<string>(`${guestPath(guest)}/cloudinit/dump`, { type })}`;
+  const documents = await Promise.all(["user", "network", "meta"].map(read));
+  showDialog("Generated cloud-init documents", <pre class="log">{documents.join("\n")}</pre>, true);
+}
+
 export default function CloudInit({ guest }: { guest: Guest }) {
   const regenerate = () =>
     runRequest(put(`${guestPath(guest)}/cloudinit`)).then(() => toast("The cloud-init drive was regenerated."));
@@ -73,7 +80,10 @@ export default function CloudInit({ guest }: { guest: Guest }) {
       settings={(config) => (hasDrive(config) ? settings(guest, config) : [])}
       toolbar={(config) =>
         hasDrive(config) ? (
-          <Button label="Regenerate drive" disabled={blocked(guest, PRIVILEGE)} run={regenerate} />
+          <>
+            <Button label="Show documents" run={() => showDocuments(guest)} />
+            <Button label="Regenerate drive" disabled={blocked(guest, PRIVILEGE)} run={regenerate} />
+          </>
         ) : (
           <Button
             label="Add cloud-init drive"

@@ -1,7 +1,8 @@
-import { get, type Result, type Row, url, useApi } from "@/api";
+import { get, post, type Result, type Row, url, useApi } from "@/api";
 import { capitalize, duration } from "@/lib/format";
-import { guestLabel, guests, haId, needs } from "@/state";
-import { CrudTable, Facts, type Field, labelled, Notice, Status, showDialog, Table } from "@/ui";
+import { guestLabel, guests, haId, needs, onlineNodes } from "@/state";
+import { CrudTable, Facts, type Field, labelled, Notice, openForm, Status, showDialog, Table } from "@/ui";
+import { Controls, confirmOff, Incidents } from "./Controls";
 import { type HaStatus, nodeName, Outcomes, renderGuest } from "./Outcomes";
 import { Rules } from "./Rules";
 
@@ -21,6 +22,14 @@ const FIELDS: Field[] = [
   },
   { name: "max_restart", label: "Restart attempts", type: "number", min: 0 },
   { name: "max_relocate", label: "Other nodes to try", type: "number", min: 0 },
+  {
+    name: "priority",
+    label: "Recovery priority",
+    type: "number",
+    min: -1000,
+    max: 1000,
+    hint: "If not all guests fit, higher numbers start first.",
+  },
   { name: "comment", label: "Comment", wide: true },
   { name: "failback", label: "Move back to a preferred node", type: "checkbox", default: 1 },
 ];
@@ -63,6 +72,17 @@ async function explain(sid: string) {
   );
 }
 
+function relocate(sid: string, current = "") {
+  const options = onlineNodes.value.filter((node) => node !== nodeName(current));
+  return openForm({
+    title: `Relocate ${sid}`,
+    submitLabel: "Relocate",
+    intro: "The guest is shut down and started on the other node.",
+    fields: [{ name: "node", label: "Target node", required: true, options }],
+    request: (values) => post(url`/cluster/ha/resources/${sid}/relocate`, values),
+  });
+}
+
 function Resources({ status }: { status?: HaStatus }) {
   const live = new Map(status?.resources.map((resource) => [resource.sid, resource]));
   const state = ({ sid }: { sid: string }) => live.get(sid)?.state || "queued";
@@ -76,7 +96,10 @@ function Resources({ status }: { status?: HaStatus }) {
       disabled={needs("/", "Sys.Console")}
       empty="Add a guest to restart it on another node when its node fails."
       removal={() => "The guest keeps its current state, but is no longer recovered after a failure."}
-      actions={({ sid }) => [{ label: "Explain", run: () => explain(sid) }]}
+      actions={({ sid }) => [
+        { label: "Explain", run: () => explain(sid) },
+        { label: "Relocate", disabled: needs("/", "Sys.Console"), run: () => relocate(sid, live.get(sid)?.node) },
+      ]}
       columns={[
         { title: "Guest", value: "sid", render: renderGuest },
         { title: "State", value: state, render: (row) => <Status value={state(row)} /> },
@@ -107,10 +130,14 @@ export default function HighAvailability() {
           {problem}
         </Notice>
       ))}
+      {data && <Controls status={data} />}
       <Table
         title="Nodes"
         query={{ data: data?.nodes, error }}
-        actions={({ name }) => [{ label: "What if it fails?", run: () => whatIf(nodeName(name)) }]}
+        actions={({ name, slot }) => [
+          { label: "What if it fails?", run: () => whatIf(nodeName(name)) },
+          ...(slot && !onlineNodes.value.includes(nodeName(name)) ? [confirmOff(nodeName(name))] : []),
+        ]}
         columns={[
           { title: "Node", value: ({ name }) => nodeName(name) },
           {
@@ -124,6 +151,7 @@ export default function HighAvailability() {
       />
       <Resources status={data} />
       <Rules />
+      <Incidents />
     </>
   );
 }

@@ -1,7 +1,7 @@
 import { del, get, post, put, type Result, type Row, url, useApi } from "@/api";
 import { yesNo } from "@/lib/format";
 import { needs } from "@/state";
-import { Button, Card, CrudTable, confirmAction, Facts, Loaded, Notice, openForm, runRequest, type Values } from "@/ui";
+import { Button, Card, CrudTable, confirmAction, Facts, Loaded, Notice, openForm, type Values } from "@/ui";
 import { DNS_FIELDS, interfaceFields } from "./fields";
 
 const ROLLBACK_SECONDS = 60;
@@ -12,7 +12,7 @@ export default function Network({ node }: { node: string }) {
   const query = useApi<Result<"/nodes/{node}/network-status">>(`${path}-status`, undefined, { pollMs: 5000 });
   const denied = needs(`/nodes/${node}`, "Sys.Modify");
   const unconfirmed = query.data?.phase === "unconfirmed";
-  const disabled = unconfirmed || query.data?.phase === "applying" ? "A change is in progress." : denied;
+  const disabled = unconfirmed || query.data?.phase === "applying" ? "Keep or revert the last change first." : denied;
   const apply = () =>
     confirmAction(
       "Apply network changes",
@@ -31,33 +31,25 @@ export default function Network({ node }: { node: string }) {
   return (
     <>
       <Loaded query={query}>
-        {({ messages, changes }) => (
+        {({ messages, changes, phase }) => (
           <>
-            {messages.map((message) => (
-              <Notice key={message} tone="warning">
-                {message}
-              </Notice>
-            ))}
-            {unconfirmed && (
-              <Notice tone="warning">The change is active, and will be rolled back unless you keep it.</Notice>
-            )}
-            {(changes || unconfirmed) && (
+            {/* The banner reports a failure, and offers to keep or revert an unconfirmed change. */}
+            {phase !== "failed" &&
+              messages.map((message) => (
+                <Notice key={message} tone="warning">
+                  {message}
+                </Notice>
+              ))}
+            {changes && (
               <Card
-                title="Pending changes"
+                title={unconfirmed ? "Unconfirmed changes" : "Pending changes"}
                 toolbar={
-                  <>
-                    <Button label="Revert" disabled={denied} run={revert} />
-                    {unconfirmed ? (
-                      <Button
-                        label="Keep the change"
-                        primary
-                        disabled={denied}
-                        run={() => runRequest(post(`${path}-confirm`))}
-                      />
-                    ) : (
+                  !unconfirmed && (
+                    <>
+                      <Button label="Revert" disabled={disabled} run={revert} />
                       <Button label="Apply changes" primary disabled={disabled} run={apply} />
-                    )}
-                  </>
+                    </>
+                  )
                 }
               >
                 <pre class="log">{changes}</pre>
@@ -71,7 +63,7 @@ export default function Network({ node }: { node: string }) {
         path={path}
         idKey="iface"
         noun="interface"
-        fields={interfaceFields}
+        fields={(row) => interfaceFields(path, row)}
         disabled={disabled}
         locked={(row) => row.locked}
         removal={() => "Its configuration is removed when you apply the changes."}

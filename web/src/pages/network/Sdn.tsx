@@ -3,7 +3,7 @@ import { del, get, post, put, type Result, url, useApi } from "@/api";
 import { yesNo } from "@/lib/format";
 import Firewall from "@/pages/firewall/Firewall";
 import { needs } from "@/state";
-import { Button, CrudTable, confirmAction, Table, type Values } from "@/ui";
+import { Button, CrudTable, confirmAction, openForm, Table, type Values } from "@/ui";
 import { SUBNET_FIELDS, VNET_FIELDS, ZONE_FIELDS } from "./fields";
 
 const BASE = "/cluster/sdn";
@@ -26,7 +26,8 @@ const ranges = (value: unknown) =>
 export default function Sdn() {
   const [chosen, choose] = useState("");
   const [filtered, showFirewall] = useState<{ name: string; zone: string }>();
-  const vnets = useApi<Result<"/cluster/sdn/vnets">>(`${BASE}/vnets`).data?.map((row) => row.vnet) ?? [];
+  const rows = useApi<{ vnet: string; zone: string }[]>(`${BASE}/vnets`).data ?? [];
+  const vnets = rows.map((row) => row.vnet);
   const vnet = vnets.includes(chosen) ? chosen : vnets[0];
   const subnets = BASE + url`/vnets/${vnet ?? ""}/subnets`;
   const status = useApi<Result<"/cluster/sdn/status">>(`${BASE}/status`, undefined, { pollMs: 15_000 });
@@ -47,6 +48,25 @@ export default function Sdn() {
       post(`${BASE}/rollback`),
       "Revert",
     );
+  const unlock = () =>
+    confirmAction(
+      "Release the SDN lock",
+      "Do this only if the program that locked the configuration has failed. Its pending changes stay.",
+      del(`${BASE}/lock`, { force: 1 }),
+      "Release",
+    );
+  const reserve = () =>
+    openForm({
+      title: "Reserve an address",
+      submitLabel: "Reserve",
+      fields: [
+        { name: "vnet", label: "Vnet", required: true, options: vnets, default: vnet },
+        { name: "ip", label: "Address", required: true },
+        { name: "mac", label: "MAC address", hint: "Leave it empty to keep the address from all guests." },
+      ],
+      request: ({ vnet, ...values }) =>
+        post(BASE + url`/vnets/${vnet}/ips`, { ...values, zone: rows.find((row) => row.vnet === vnet)?.zone }),
+    });
   async function loadSubnet(row: Item) {
     const values = await get<Values>(subnets + url`/${row.subnet}`);
     return { ...values, "dhcp-range": ranges(values["dhcp-range"]) };
@@ -59,6 +79,7 @@ export default function Sdn() {
         empty="Add a zone and a vnet, then apply the changes."
         toolbar={
           <>
+            <Button label="Release lock" disabled={disabled} run={unlock} />
             <Button label="Revert" disabled={disabled} run={revert} />
             <Button label="Apply changes" primary disabled={disabled} run={apply} />
           </>
@@ -135,6 +156,7 @@ export default function Sdn() {
         title="Addresses"
         query={addresses}
         empty="No address has been assigned."
+        toolbar={<Button label="Reserve address" disabled={disabled || (!vnet && "Add a vnet first")} run={reserve} />}
         columns={[
           { title: "Address", value: "ip" },
           { title: "Vnet", value: "vnet" },

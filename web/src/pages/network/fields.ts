@@ -1,9 +1,28 @@
-import { type Field, labelled, listOptions, nodeOptions, type Values } from "@/ui";
+import { get, type Row } from "@/api";
+import { splitList } from "@/lib/format";
+import { onlineNodes } from "@/state";
+import { bridgeOptions, type Field, labelled, listOptions, nodeOptions, type Option, type Values } from "@/ui";
+
+type Interface = Row<"/nodes/{node}/network">;
 
 const is = (type: string) => (values: Values) => values.type === type;
 const BOND_MODES = ["active-backup", "802.3ad", "balance-rr", "balance-xor", "broadcast", "balance-tlb", "balance-alb"];
 
-export const interfaceFields = (row?: { type: string }): Field[] => [
+/** List the interfaces that `row` can use. With `exclusive`, those that another bridge or bond has are disabled. */
+function interfaceOptions(path: string, row: Interface | undefined, excluded: string[], exclusive = true) {
+  return async (): Promise<Option[]> => {
+    const others = (await get<Interface[]>(path)).filter(({ iface }) => iface !== row?.iface && iface !== "lo");
+    return others
+      .filter(({ type }) => !excluded.includes(type))
+      .map(({ iface, type, cidr, comments }) => {
+        const user = others.find((other) => splitList(other.bridge_ports ?? other.slaves).includes(iface));
+        const detail = [type, cidr, comments?.trim()].filter(Boolean).join(", ");
+        return { value: iface, label: iface, detail, disabled: exclusive && user && `Used by ${user.iface}` };
+      });
+  };
+}
+
+export const interfaceFields = (path: string, row?: Interface): Field[] => [
   {
     name: "type",
     label: "Type",
@@ -13,7 +32,15 @@ export const interfaceFields = (row?: { type: string }): Field[] => [
     createOnly: true,
   },
   { name: "iface", label: "Name", required: true, hint: "Such as vmbr1, bond0 or vmbr0.10." },
-  { name: "bridge_ports", label: "Ports", when: is("bridge"), hint: "Interface names, separated by spaces." },
+  {
+    name: "bridge_ports",
+    label: "Ports",
+    type: "multiselect",
+    separator: " ",
+    options: interfaceOptions(path, row, ["bridge", "OVSBridge", "alias"]),
+    when: is("bridge"),
+    hint: "Select none for a bridge that only connects guests. To use a VLAN, add it as an interface first.",
+  },
   { name: "bridge_vlan_aware", label: "VLAN-aware", type: "checkbox", when: is("bridge") },
   {
     name: "bridge_vids",
@@ -22,9 +49,25 @@ export const interfaceFields = (row?: { type: string }): Field[] => [
     when: (values) => values.bridge_vlan_aware,
     advanced: true,
   },
-  { name: "slaves", label: "Members", required: true, when: is("bond"), hint: "Interface names, separated by spaces." },
+  {
+    name: "slaves",
+    label: "Members",
+    type: "multiselect",
+    separator: " ",
+    options: interfaceOptions(path, row, ["bridge", "OVSBridge", "alias", "bond", "vlan"]),
+    required: true,
+    when: is("bond"),
+  },
   { name: "bond_mode", label: "Mode", options: BOND_MODES, default: row ? undefined : BOND_MODES[0], when: is("bond") },
-  { name: "bond-primary", label: "Preferred member", when: is("bond"), advanced: true },
+  {
+    name: "bond-primary",
+    label: "Preferred member",
+    options: ({ slaves }) => splitList(slaves),
+    dependsOn: ["slaves"],
+    placeholder: "None",
+    when: is("bond"),
+    advanced: true,
+  },
   {
     name: "bond_xmit_hash_policy",
     label: "Hash policy",
@@ -32,7 +75,13 @@ export const interfaceFields = (row?: { type: string }): Field[] => [
     when: is("bond"),
     advanced: true,
   },
-  { name: "vlan-raw-device", label: "Parent interface", when: is("vlan"), placeholder: "From the name" },
+  {
+    name: "vlan-raw-device",
+    label: "Parent interface",
+    options: interfaceOptions(path, row, ["alias"], false),
+    when: is("vlan"),
+    placeholder: "From the name",
+  },
   {
     name: "vlan-id",
     label: "VLAN ID",
@@ -67,12 +116,21 @@ export const ZONE_FIELDS: Field[] = [
     createOnly: true,
   },
   { name: "dhcp", label: "DHCP", options: ["dnsmasq"], placeholder: "Off", when: is("simple") },
-  { name: "bridge", label: "Bridge", required: true, placeholder: "vmbr0", when: is("vlan") },
+  {
+    name: "bridge",
+    label: "Bridge",
+    type: "text",
+    options: () => bridgeOptions(onlineNodes.value[0]),
+    required: true,
+    placeholder: "vmbr0",
+    when: is("vlan"),
+  },
   {
     name: "peers",
     label: "Peers",
+    type: "chips",
     required: true,
-    hint: "One address of each node, separated by commas.",
+    hint: "One address of each node.",
     when: is("vxlan"),
   },
   { name: "nodes", label: "Nodes", type: "multiselect", options: nodeOptions, hint: "Select none for all nodes." },

@@ -2,7 +2,7 @@ import { Plus, Upload } from "lucide-preact";
 import { del, get, post, put, type Result, type Row, url, useApi } from "@/api";
 import { dateTime, splitList } from "@/lib/format";
 import { formatProperties, parseProperties } from "@/lib/properties";
-import { can, needs, session } from "@/state";
+import { can, needs, needsRoot } from "@/state";
 import {
   Button,
   Card,
@@ -98,7 +98,14 @@ function editDomains(path: string) {
     title: "ACME domains",
     load: () => get<NodeConfig>(`${path}/config`).then((config) => ({ ...config, ...parseProperties(config.acme) })),
     fields: [
-      { name: "domains", label: "Domains", errorKey: "acme", hint: "Each must reach this node on port 80." },
+      {
+        name: "domains",
+        label: "Domains",
+        type: "chips",
+        separator: ";",
+        errorKey: "acme",
+        hint: "Each must reach this node on port 80.",
+      },
       { name: "account", label: "Account", options: listOptions(ACCOUNTS, "name") },
     ],
     request: (values, initial) => put(`${path}/config`, updateParams({ acme: acme(values) }, initial)),
@@ -120,7 +127,14 @@ function Acme({ path }: { path: string }) {
       intro: `A certificate for ${domains} replaces the current one and is renewed automatically.`,
       request: () => post(`${path}/certificates/acme/certificate`, { force: 1 }),
     });
-  const disabled = session.value?.user !== "root@pam" && "Only root@pam can manage ACME accounts";
+  const revoke = () =>
+    confirmAction(
+      "Revoke certificate",
+      "The certificate authority revokes the certificate. The node uses its cluster certificate again.",
+      del(`${path}/certificates/acme/certificate`),
+      "Revoke",
+    );
+  const disabled = needsRoot();
   const deactivate = (name: string) =>
     confirmAction(
       `Deactivate ${name}`,
@@ -135,6 +149,7 @@ function Acme({ path }: { path: string }) {
         toolbar={
           <>
             <Button label="Edit domains" run={() => editDomains(path)} />
+            {domains && <Button label="Revoke certificate" run={revoke} />}
             <Button label="Order certificate" disabled={!domains && "Add a domain first"} run={order} />
           </>
         }

@@ -16,6 +16,9 @@ const space = ({ used, total }: { used: number; total: number }) => ({
   detail: `${bytes(used)} of ${bytes(total)}`,
 });
 
+const bootMode = (boot?: { mode: string; secureboot?: number }) =>
+  boot && (boot.mode === "efi" ? `UEFI${boot.secureboot ? " with Secure Boot" : ""}` : "BIOS");
+
 export default function Summary({ node }: { node: string }) {
   const path = url`/nodes/${node}`;
   const online = onlineNodes.value.includes(node);
@@ -36,7 +39,9 @@ export default function Summary({ node }: { node: string }) {
             <Facts
               items={{
                 Version: status.pveversion,
-                Kernel: status.kversion,
+                Processor: `${status.cpuinfo.model ?? "Unknown model"} (${plural(status.cpuinfo.sockets, "socket")}, ${plural(status.cpuinfo.cores, "core")})`,
+                Kernel: status["current-kernel"]?.release ?? status.kversion,
+                "Boot mode": bootMode(status["boot-info"]),
                 "I/O wait": percent(status.wait),
                 Swap: status.swap.total ? space(status.swap).detail : "None",
               }}

@@ -1,7 +1,7 @@
 import { type Guest, get, post, type Result, type Row, url, useApi } from "@/api";
 import { dateTime, duration } from "@/lib/format";
 import { needs } from "@/state";
-import { CrudTable, type Field, guestOptions, nodeOptions, runRequest, Status, showDialog } from "@/ui";
+import { CrudTable, type Field, guestOptions, labelled, nodeOptions, runRequest, Status, showDialog } from "@/ui";
 
 type Job = Row<"/cluster/replication">;
 const PATH = "/cluster/replication";
@@ -18,12 +18,17 @@ const fields = (guest?: Guest): Field[] => [
   {
     name: "schedule",
     label: "Schedule",
-    type: "text",
-    placeholder: "*/15",
-    options: ["*/5", "*/15", "hourly", "22:00"],
+    type: "schedule",
+    default: "*/15",
+    options: labelled({
+      "*/5": "Every 5 minutes",
+      "*/15": "Every 15 minutes",
+      hourly: "Hourly",
+      "22:00": "Daily at 22:00",
+    }),
     hint: "A failover loses the changes since the last run.",
   },
-  { name: "rate", label: "Rate limit (MB/s)", type: "number", min: 1 },
+  { name: "rate", label: "Rate limit (MB/s)", type: "number", decimal: true, min: 1 },
   { name: "disable", label: "Disabled", type: "checkbox" },
   { name: "comment", label: "Comment", advanced: true },
 ];

@@ -15,15 +15,17 @@ import {
   toast,
   updateParams,
 } from "@/ui";
+import { PICKERS, STORAGE_NAME } from "./pickers";
 import { CONTENT, contentText, type StorageType, typeLabel, useStorageTypes } from "./types";
 
 type Definition = Row<"/storage"> & { content?: string; nodes?: string; disable?: number; problems?: string[] };
 
-function fieldsOf({ options = [] }: Partial<StorageType> = {}, isNew = false): Field[] {
+function fieldsOf({ type = "", options = [] }: Partial<StorageType> = {}, isNew = false): Field[] {
   const content = options.find(({ name }) => name === "content");
   return [
-    { name: "storage", label: "Name", required: true, createOnly: true },
+    { name: "storage", label: "Name", required: true, createOnly: true, ...STORAGE_NAME },
     ...optionFields(options, {
+      ...(isNew && PICKERS[type]),
       content: {
         required: true,
         default: content?.default,

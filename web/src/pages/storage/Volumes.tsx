@@ -3,6 +3,7 @@ import { del, type Row, type Storage, url, useApi } from "@/api";
 import { bytes, dateTime } from "@/lib/format";
 import { guests, needs, storagePath } from "@/state";
 import { type Action, Button, type Column, confirmAction, ResourceLink, showDialog, Table } from "@/ui";
+import { downloadVolume } from "./download";
 import { Catalog, downloadUrl, upload } from "./transfers";
 
 type Volume = Row<"/nodes/{node}/storage/{storage}/content">;
@@ -59,7 +60,14 @@ export function Volumes({ storage, title, types }: { storage: Storage; title: st
       rowKey={({ volid }) => volid}
       empty="Nothing is stored here yet."
       toolbar={!isDisks && <Transfers storage={storage} content={types[0]} />}
-      actions={(volume) => [remove(volume)]}
+      actions={(volume) => [
+        remove(volume),
+        {
+          label: "Download",
+          disabled: volume.format === "subvol" && "A directory cannot be downloaded. Back up the container instead.",
+          run: () => downloadVolume(storage, volume.volid),
+        },
+      ]}
       columns={[
         { title: "Name", value: fileName, wrap: true },
         isDisks ? OWNER : MODIFIED,

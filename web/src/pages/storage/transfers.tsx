@@ -6,6 +6,7 @@ import { shellCommand } from "@/lib/cli";
 import { bytes } from "@/lib/format";
 import { session, storagePath } from "@/state";
 import { Button, type Field, openForm, Table, type Values } from "@/ui";
+import { UrlCheck } from "./UrlCheck";
 
 type Template = Row<"/nodes/{node}/aplinfo">;
 
@@ -108,6 +109,14 @@ export function downloadUrl(storage: Storage, content: string, onDone?: OnDone) 
         required: true,
         wide: true,
         suggest: (values) => ({ filename: safeName(String(values.url).split(/[?#]/)[0].split("/").at(-1)) }),
+        note: (values, set) => (
+          <UrlCheck
+            key={values.url}
+            node={storage.node}
+            values={values}
+            setName={(name) => set("filename", safeName(name))}
+          />
+        ),
       },
       ...FILE_FIELDS,
       {

@@ -1,0 +1,23 @@
+import { post, type Storage, url } from "@/api";
+import { labelled, openForm } from "@/ui";
+
+/** Restore a lost cluster's settings from a `vzdump-config-*` archive. Only root@pam may do so. */
+export function restoreConfig({ node }: Storage, archive: string) {
+  return openForm({
+    title: "Restore the cluster configuration",
+    submitLabel: "Restore",
+    danger: true,
+    intro: `The files in ${archive} replace this cluster's and apply immediately. Make sure that the old cluster's nodes are off.`,
+    fields: [
+      {
+        name: "automation",
+        label: "What to restore",
+        required: true,
+        wide: true,
+        options: labelled({ 0: "Users, permissions, storages, firewall and other settings", 1: "HA and jobs" }),
+        hint: "Restore the settings first, then the guests, then HA and jobs.",
+      },
+    ],
+    request: (values) => post(url`/nodes/${node}/vzdump/restore-config`, { archive, ...values }),
+  });
+}
