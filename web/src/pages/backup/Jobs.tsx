@@ -12,9 +12,9 @@ import {
   toast,
   type Values,
 } from "@/ui";
-import { showIncludedVolumes } from "./IncludedVolumes";
 import { Coverage } from "./Coverage";
 import { type BackupOptions, backupFields, loadOptions, OPTIONS_PATH, selectsGuests } from "./fields";
+import { showIncludedVolumes } from "./IncludedVolumes";
 import { LastResult, lastSuccess } from "./results";
 
 type Job = Row<"/cluster/backup"> & Params;
