@@ -73,7 +73,7 @@ def test_interfaces_and_name_resolution(ui, api, lab):
     ui.submit({"Name": "vmbr7", "Ports": ["vlan7"], "VLAN-aware": True})
     ui.edit(re.compile("^vmbr7"), {"Ports": ["enc"], "Comment": "Labor"})
     has(node.network("bond0").get(), slaves="ena enb", bond_mode="active-backup")
-    has(node.network("vlan7").get(), **{"vlan-raw-device": "bond0", "vlan-id": 7})
+    has(node.network("vlan7").get(), **{"vlan-raw-device": "bond0", "vlan-id": "7"})
     has(node.network("vmbr7").get(), bridge_ports="vlan7 enc", bridge_vlan_aware=1)
     remove(ui, re.compile("^vmbr7"))
     ui.edit(re.compile("^vlan7"), {"IPv4 address": "198.51.100.7/24"})
@@ -100,7 +100,7 @@ def test_sdn(ui, api, client):
     has(sdn.zones("overlay").get(), peers="10.77.0.1,10.77.0.2", nodes="n1")
     for zone in ("tagged", "overlay"):
         remove(ui, zone)
-    ui.add("Add zone", {"Name": "plain"})
+    ui.add("Add zone", {"Name": "plain", "DHCP": "dnsmasq"})
     ui.add("Add vnet", {"Name": "lab1", "Zone": "plain"})
     ui.edit(re.compile("^lab1"), {"Description": "Test bench"})
     ui.add("Add subnet", {"Subnet": "10.51.0.0/24", "Gateway": "10.51.0.1"})

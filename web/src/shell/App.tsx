@@ -1,6 +1,7 @@
 import { useEffect, useState } from "preact/hooks";
 import { expired } from "@/api/credentials";
 import { isOpenIdCallback } from "@/api/login";
+import { Rollbacks } from "@/components/Rollbacks";
 import logo from "@/logo.svg";
 import { connectionError, quorate, resources, session } from "@/state";
 import { startSync } from "@/state/sync";
@@ -17,6 +18,7 @@ if (isOpenIdCallback()) session.value = null;
 function Banners() {
   return (
     <div class="banners">
+      <Rollbacks />
       {connectionError.value && (
         <Notice tone="error">
           <strong>Connection lost.</strong> {connectionError.value} The data shown may be out of date. Reconnecting…

@@ -1,6 +1,7 @@
 import { type ComponentChildren, Fragment } from "preact";
 import { useEffect, useErrorBoundary, useRef } from "preact/hooks";
 import { errorText, useQuery } from "@/api";
+import { HelpLink } from "@/components/HelpLink";
 import { type PageOf, pagesFor, type Scope, type ScopeProps } from "@/pages/registry";
 import { link, route } from "@/state";
 import { Button, Loading, Notice } from "@/ui";
@@ -59,7 +60,10 @@ export function Frame<S extends Scope>({
           {badges}
           <p class="muted">{subtitle}</p>
         </div>
-        <div class="toolbar">{actions}</div>
+        <div class="toolbar">
+          {actions}
+          <HelpLink topic={`${scope}/${current?.id}`} />
+        </div>
       </div>
       <nav ref={menu} class="page-menu" aria-label="Pages">
         {pages.map((page, index) => (

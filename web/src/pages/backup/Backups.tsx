@@ -1,7 +1,8 @@
 import type { ComponentChildren } from "preact";
 import { del, get, type Params, post, put, type Row, type Storage, url, useApi } from "@/api";
 import { bytes, dateTime } from "@/lib/format";
-import { needs, nodeOffline, nodes, storagePath } from "@/state";
+import { downloadVolume } from "@/pages/storage/download";
+import { needs, needsRoot, nodeOffline, nodes, storagePath } from "@/state";
 import {
   type Action,
   Badge,
@@ -20,6 +21,7 @@ import {
 import { Files } from "./Files";
 import { loadOptions } from "./fields";
 import { restore } from "./Restore";
+import { restoreConfig } from "./restoreConfig";
 import { type Backup, backupPlaces, placeOf, useBackups } from "./sources";
 
 const isVm = ({ format }: Backup) => format.includes("vm");
@@ -28,9 +30,11 @@ function actions(backup: Backup, vmid?: number): Action[] {
   const storage = backup.source;
   const [path, volume] = [storagePath(storage), backup.volid];
   const [item, vzdump] = [path + url`/content/${volume}`, url`/nodes/${storage.node}/vzdump`];
-  const disabled = volume.includes("/vzdump-config-") && "Use 'kvorum backup restore-config'.";
+  const disabled = volume.includes("/vzdump-config-") && "Only for backups of guests.";
   return [
-    { label: "Restore", disabled, run: () => restore(storage, backup, vmid) },
+    disabled
+      ? { label: "Restore", disabled: needsRoot(), run: () => restoreConfig(storage, volume) }
+      : { label: "Restore", run: () => restore(storage, backup, vmid) },
     {
       label: "Show config",
       disabled,
@@ -42,6 +46,7 @@ function actions(backup: Backup, vmid?: number): Action[] {
       disabled: disabled || (isVm(backup) && "Only for containers."),
       run: () => showDialog("Files", <Files path={path} volume={volume} />, true),
     },
+    { label: "Download", run: () => downloadVolume(storage, volume) },
     { label: "Verify", run: () => verify(path, volume) },
     {
       label: "Test restore",
