@@ -43,6 +43,9 @@ async def finished(site, method, path, **parameters):
         ({"scsi0": DISK, "boot": "order=net0"}, "order=net0"),
         ({"scsi0": DISK, "bootdisk": "scsi0"}, None),
         ({"net0": "virtio"}, None),
+        ({"scsi0": DISK, "ide2": "local:cloudinit"}, "order=scsi0;ide2"),
+        ({"ide2": "local:cloudinit", "net0": "virtio"}, None),
+        ({"scsi0": DISK, "ide0": "none,media=cdrom", "ide2": f"{ISO},media=cdrom"}, "order=scsi0;ide0;ide2"),
     ],
 )  # fmt: skip
 async def test_a_new_vm_with_a_disk_gets_a_boot_order(site, settings, boot):
