@@ -36,11 +36,17 @@ _SIZE_TOLERANCE_BYTES = 1 << 20
 
 def changed(wanted: Mapping[str, str | None], present: Mapping[str, str]) -> dict[str, str | None]:
     """Return the settings that need to change. A changed NIC keeps its MAC address unless the manifest sets one."""
-    return {
+    found = {
         key: value if value is None or not _NET_KEY.fullmatch(key) else _with_address(value, present.get(key, ""))
         for key, value in wanted.items()
         if (key in present if value is None else not is_met(key, value, present.get(key)))
     }
+    # A new CD drive joins the boot order unless the same request sets that.
+    adds_cd = any(
+        VM_DISK_KEY.fullmatch(key) and key not in present and (_parts(value or "") or {}).get("media") == "cdrom"
+        for key, value in found.items()
+    )
+    return found | ({"boot": wanted["boot"]} if adds_cd and wanted.get("boot") else {})
 
 
 def is_met(key: str, wanted: str, present: str | None) -> bool:

@@ -54,7 +54,8 @@ class Step:
             if isinstance(value, dict) and key in ("config", "options"):
                 there = old if isinstance(old, dict) else {}
                 for name, setting in value.items():
-                    yield from _lines(name, there.get(name), setting)
+                    if key != "config" or setting != there.get(name):
+                        yield from _lines(name, there.get(name), setting)
             elif isinstance(value, dict) and key == "quota":
                 limits = (old if isinstance(old, dict) else {}, value)
                 yield from _lines(key, *([f"{name}={limit}" for name, limit in one.items()] for one in limits))

@@ -216,6 +216,13 @@ def test_existing_disk_is_not_replaced_by_empty_one() -> None:
     assert step.after == {"config": {"scsi0": f"{disk},ssd=1", "ide2": "local:1", "scsi1": "local:4"}}
 
 
+def test_new_cd_drive_does_not_extend_the_manifests_boot_order() -> None:
+    present = {"vm": {"100": {"node": "n1", "config": {"boot": "order=scsi0"}}}}
+    (step,) = plan("{kind: vm, name: 100, config: {boot: order=scsi0, ide2: 'none,media=cdrom'}}", present)
+    assert step.after == {"config": {"boot": "order=scsi0", "ide2": "none,media=cdrom"}}
+    assert list(step.told()) == ["~ vm 100", "+   ide2: none,media=cdrom"]
+
+
 def test_guest_keeps_omitted_settings() -> None:
     present = {"vm": {"100": {"node": "n1", "config": {"memory": "512", "cores": "2", "description": "x"}}}}
     assert plan("{kind: vm, name: 100, node: n2, config: {memory: 512}}", present) == []
