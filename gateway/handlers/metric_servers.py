@@ -40,7 +40,8 @@ async def create(call: Call) -> Value:
 
 async def update(call: Call) -> Value:
     options = changes(call, _SETTINGS)
-    token = options.pop(TOKEN, None)
+    # Forms send an empty secret when it is unchanged, so only `delete` removes it.
+    token = options.pop(TOKEN, "") or ("" if TOKEN in call.words("delete") else None)
     request = pb.UpdateMetricServerRequest(
         id=call.text("id"), options=options, token=token, expected_version=version_of(call.text("digest"))
     )

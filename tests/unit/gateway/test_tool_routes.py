@@ -70,3 +70,11 @@ async def test_node_facts_and_container_disk_usage(send, agent):
     assert (await send("GET", "/nodes/n1/status"))["cpuinfo"]["cpus"] == 4
     (row,) = await send("GET", "/cluster/resources?type=vm")
     assert (row["disk"], row["maxdisk"]) == (3, 8)
+
+
+async def test_only_delete_removes_a_metric_servers_token(send, agent):
+    await send("PUT", "/cluster/metrics/server/main", {"port": 8086, "token": ""})
+    await send("PUT", "/cluster/metrics/server/main", {"delete": "token"})
+    await send("PUT", "/cluster/metrics/server/main", {"token": "new"})
+    tokens = [one.token if one.HasField("token") else None for one in agent.requests("UpdateMetricServer")]
+    assert tokens == [None, "", "new"]
