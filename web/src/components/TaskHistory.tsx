@@ -8,7 +8,7 @@ const LIMIT = 500;
 export function TaskHistory({ nodes, vmid }: { nodes: string[]; vmid?: number }) {
   const [shown, setShown] = useState("all");
   const { data } = useQuery(`${nodes} ${shown}`, async () => {
-    const params = { vmid, source: "all", limit: LIMIT, errors: shown === "failed" };
+    const params = { vmid, "include-jobs": vmid && true, source: "all", limit: LIMIT, errors: shown === "failed" };
     const lists = await Promise.all(
       nodes.map((node) => get<Task[]>(url`/nodes/${node}/tasks`, params).catch(() => undefined)),
     );

@@ -4,9 +4,10 @@ import { coalesce, errorText, get, invalidate, type Resource, type Result, revis
 import { expired } from "@/api/credentials";
 import { renewTicket } from "@/api/login";
 import { connectionError, nodes, onlineNodes, quorate, recentTasks, resources } from "./cluster";
+import { health, healthError, loadHealth } from "./health";
 import { can, type Permissions, permissions } from "./permissions";
 
-const EVENTS = ["guest", "node", "storage", "task", "ha", "config", "missed"];
+const EVENTS = ["guest", "node", "storage", "task", "ha", "config"];
 // CPU and memory usage change without events.
 const USAGE_POLL_MS = 10_000;
 const NO_RESPONSE_MS = 10_000;
@@ -53,8 +54,10 @@ export function startSync(): () => void {
   function updateStream() {
     if (document.hidden) return stream?.close();
     if (stream && stream.readyState !== EventSource.CLOSED) return;
-    stream = new EventSource("/events");
-    for (const name of ["open", ...EVENTS]) stream.addEventListener(name, invalidate);
+    stream = new EventSource(`/events?types=${EVENTS},health`);
+    for (const name of ["open", "missed", ...EVENTS]) stream.addEventListener(name, invalidate);
+    // A config event may be a change of permissions.
+    for (const name of ["open", "missed", "config", "health"]) stream.addEventListener(name, loadHealth);
     stream.addEventListener("error", loadInventory);
   }
 
@@ -65,9 +68,12 @@ export function startSync(): () => void {
   const timer = setInterval(() => {
     renewTicket();
     updateStream();
-    if (!document.hidden) loadInventory();
+    if (document.hidden) return;
+    loadInventory();
+    if (healthError.peek() || stream?.readyState !== EventSource.OPEN) loadHealth();
   }, USAGE_POLL_MS);
   updateStream();
+  loadHealth();
   document.addEventListener("visibilitychange", updateStream);
   addEventListener("offline", loadInventory);
   addEventListener("online", invalidate);
@@ -75,6 +81,7 @@ export function startSync(): () => void {
     unsubscribe();
     clearInterval(timer);
     stream?.close();
+    health.value = undefined;
     document.removeEventListener("visibilitychange", updateStream);
     removeEventListener("offline", loadInventory);
     removeEventListener("online", invalidate);

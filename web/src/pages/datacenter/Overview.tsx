@@ -1,10 +1,11 @@
-import type { ClusterNode, Resource, Storage } from "@/api";
-import { bytes, duration, percent, plural } from "@/lib/format";
-import { guestLabel, guests, link, nodes, onlineNodes, quorate, resourceLink, storages } from "@/state";
-import { type Column, Notice, ResourceLink, Stat, Status, Table, Usage } from "@/ui";
+import { type ClusterNode, type Resource, type Storage, useQuery } from "@/api";
+import { bytes, duration, plural } from "@/lib/format";
+import { can, guests, link, nodes, storages } from "@/state";
+import { health, stateOf } from "@/state/health";
+import { type Column, ResourceLink, Stat, Table, Usage } from "@/ui";
+import { ResourceStatus } from "@/ui/ResourceStatus";
+import { Attention, FirstSteps } from "./Attention";
 
-const FULL_ABOVE = 0.9;
-const MAX_PROBLEMS = 8;
 const TOP = 5;
 
 const total = (rows: Resource[], pick: (row: Resource) => number | undefined) =>
@@ -19,39 +20,52 @@ function distinctStorages(): Storage[] {
   return [...new Map(available.map((entry) => [entry.shared ? entry.storage : entry.id, entry])).values()];
 }
 
-function problems(): { text: string; href: string }[] {
-  const at = (resource: Resource, text: string) => ({ text, href: resourceLink(resource) });
-  return [
-    ...nodes.value.filter(({ status }) => status !== "online").map((node) => at(node, `Node ${node.node} is offline`)),
-    ...guests.value
-      .filter(({ hastate = "" }) => /error|fence|recovery/.test(hastate))
-      .map((guest) => ({
-        text: `${guestLabel(guest)} is in HA state “${guest.hastate}”`,
-        href: link("datacenter", "ha"),
-      })),
-    ...storages.value
-      .filter(({ status, node }) => status !== "available" && onlineNodes.value.includes(node))
-      .map((entry) => at(entry, `Storage ${entry.storage} is not available on ${entry.node}`)),
-    ...distinctStorages()
-      .filter((entry) => fullness(entry) > FULL_ABOVE)
-      .map((entry) => at(entry, `Storage ${entry.storage} (${location(entry)}) is ${percent(fullness(entry))} full`)),
-  ];
+const age = (seconds: number) => duration(Math.max(Date.now() / 1000 - seconds, 0));
+
+/** The age of the backups and the readiness of HA. */
+function Protection() {
+  const { summary, problems = [] } = health.value ?? {};
+  if (!summary || !guests.value.length) return null;
+  const {
+    backup_guests,
+    backup_unselected_guests,
+    backup_missing_guests,
+    backup_oldest_time,
+    ha_guests,
+    ha_blocked_guests,
+  } = summary;
+  const gaps = [
+    backup_missing_guests && `${plural(backup_missing_guests, "guest")} without a backup`,
+    backup_unselected_guests && `${plural(backup_unselected_guests, "guest")} in no job`,
+  ].filter(Boolean);
+  const limit = problems.find(({ kind }) => /^(no-quorum|ha-disarmed|no-failover-reserve)$/.test(kind))?.title;
+  return (
+    <>
+      <Stat
+        label="Backup age"
+        value={<a href={link("datacenter", "backups")}>{backup_oldest_time ? age(backup_oldest_time) : "None"}</a>}
+        detail={
+          backup_guests
+            ? gaps.join(", ") || `The oldest of ${plural(backup_guests, "guest")}`
+            : "No job selects a guest"
+        }
+      />
+      <Stat
+        label="Can fail over"
+        value={
+          <a href={link("datacenter", "ha")}>
+            {ha_guests ? `${ha_guests - ha_blocked_guests} of ${ha_guests}` : "None"}
+          </a>
+        }
+        detail={ha_guests ? (limit ?? "Guests under HA") : "No guest is under HA"}
+      />
+    </>
+  );
 }
 
-function Health() {
-  const found = problems();
-  if (!found.length)
-    return quorate.value ? <Notice tone="ok">The cluster has quorum and all nodes are online.</Notice> : null;
-  return (
-    <Notice tone="warning">
-      {found.slice(0, MAX_PROBLEMS).map(({ text, href }) => (
-        <p key={text}>
-          <a href={href}>{text}</a>
-        </p>
-      ))}
-      {found.length > MAX_PROBLEMS && `and ${found.length - MAX_PROBLEMS} more`}
-    </Notice>
-  );
+function Trends() {
+  const { data } = useQuery(can("/", "Sys.Audit") ? "trends" : null, () => import("./Trends"), { live: false });
+  return data ? <data.default /> : null;
 }
 
 function Capacity({ label, used, size }: { label: string; used: number; size: number }) {
@@ -60,7 +74,7 @@ function Capacity({ label, used, size }: { label: string; used: number; size: nu
 
 const NODE_COLUMNS: Column<ClusterNode>[] = [
   { title: "Node", value: "node", render: renderLink },
-  { title: "Status", value: "status", render: ({ status }) => <Status value={status} /> },
+  { title: "Status", value: stateOf, render: (node) => <ResourceStatus resource={node} compact /> },
   { title: "CPU", value: "cpu", render: ({ cpu }) => <Usage used={cpu} /> },
   { title: "Memory", value: "mem", render: ({ mem, maxmem }) => <Usage used={mem} total={maxmem} /> },
   { title: "Guests", value: ({ node }) => guests.value.filter((guest) => guest.node === node).length, secondary: true },
@@ -69,13 +83,14 @@ const NODE_COLUMNS: Column<ClusterNode>[] = [
 
 export default function Overview() {
   const online = nodes.value.filter(({ status }) => status === "online");
-  const running = guests.value.filter(({ status }) => status === "running");
+  const running = guests.value.filter((guest) => stateOf(guest) === "running");
   const vms = guests.value.filter(({ type }) => type === "qemu").length;
   const cpus = total(online, (node) => node.maxcpu);
   const stores = distinctStorages();
   return (
     <>
-      <Health />
+      <Attention />
+      <FirstSteps />
       <div class="stats">
         <Stat
           label="Guests running"
@@ -95,7 +110,9 @@ export default function Overview() {
           used={total(stores, (entry) => entry.disk)}
           size={total(stores, (entry) => entry.maxdisk)}
         />
+        <Protection />
       </div>
+      <Trends />
       <Table title="Nodes" query={{ data: nodes.value }} columns={NODE_COLUMNS} />
       <div class="columns">
         <Table

@@ -1,11 +1,13 @@
 /** Dialogs that clone, convert and delete a guest. */
 import { del, type Guest, get, post } from "@/api";
-import { guestLabel, guestPath, haId, link, navigate } from "@/state";
+import { guestLabel, guestPath, link, navigate } from "@/state";
 import { confirmAction, labelled, openForm, placementOptions } from "@/ui";
 import { formatField } from "./diskFields";
 import { defaultPool, NEW_VMID, POOL, storageField } from "./fields";
 import { confirmId, diskNames, Losses, loadLosses, snapshotNames } from "./losses";
 import { withRules } from "./rules";
+
+export { enableHa } from "@/pages/ha/enableHa";
 
 export async function clone(guest: Guest, snapname?: string) {
   const isVm = guest.type === "qemu";
@@ -58,16 +60,6 @@ export function convertToTemplate(guest: Guest) {
     post(`${guestPath(guest)}/template`),
     "Convert",
   );
-}
-
-export function enableHa(guest: Guest) {
-  return openForm({
-    title: `Enable HA for ${guestLabel(guest)}`,
-    submitLabel: "Enable",
-    intro: "If its node fails, the guest is recovered on another node that has access to its disks.",
-    request: () =>
-      post("/cluster/ha/resources", { sid: haId(guest), state: guest.status === "stopped" ? "stopped" : "started" }),
-  });
 }
 
 export async function destroy(guest: Guest) {
