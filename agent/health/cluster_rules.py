@@ -1,5 +1,6 @@
 """Decides which states of HA and of the config files are problems. Pure."""
 
+import re
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
@@ -32,7 +33,10 @@ def failover_obstacle(view: View, sid: Sid) -> Finding | None:
     if obstacles is None or len(obstacles.to_recover) < len(view.nodes) - 1:
         return None
     kind, _, vmid = sid.partition(":")
-    reasons = {why.removeprefix("cannot run it (").removesuffix(")") for why in obstacles.to_recover.values()}
+    reasons = {
+        re.sub(rf" on {node}(?=;|$)", " on any other node", why.removeprefix("cannot run it (").removesuffix(")"))
+        for node, why in obstacles.to_recover.items()
+    }
     why = reasons.pop() if len(reasons) == 1 else summary(obstacles.to_recover)
     if ":iso/" in why:
         remedy = "Eject the ISO image, or use one on shared storage."

@@ -25,7 +25,7 @@ def test_failover_and_maintenance_are_predicted_and_shown_live(ui, client, lab):
 
     lab.node("n3").kill()
     try:
-        expect(ui.page.get_by_role("tree").get_by_title("offline")).to_be_visible()
+        expect(ui.page.get_by_role("tree").get_by_title("offline", exact=True)).to_be_visible()
         expect(node).not_to_have_text("n3", timeout=RECOVERY_MS)
         expect(state).to_have_text("Started")
         expect(ui.row("120 critical").get_by_title("running")).to_be_visible()

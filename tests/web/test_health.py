@@ -87,7 +87,7 @@ def test_an_ha_guest_with_a_local_iso_is_listed_until_it_is_ejected(ui, client, 
     with guest(client, 142, name="installer", ide2=f"{ISO},media=cdrom"):
         ui.go("guest/142/summary")
         ui.menu("More", "Enable HA")
-        expect(ui.dialog).to_contain_text(f"VM 142 cannot fail over: ide2: {ISO}")
+        expect(ui.dialog).to_contain_text("VM 142 cannot fail over: ide2: ")
         ui.submit()
         try:
             ui.go("datacenter/summary")

@@ -1,8 +1,11 @@
+import type { Resource } from "@/api";
+import { ResourceProblems } from "@/components/Problems";
 import { GuestActions } from "@/pages/guest/GuestActions";
 import { GuestNotices } from "@/pages/guest/GuestNotices";
 import { NodeActions } from "@/pages/node/NodeActions";
 import { guests, link, nodes, route, session, storages } from "@/state";
-import { Badge, Empty, Status, Tags } from "@/ui";
+import { Badge, Empty, Tags } from "@/ui";
+import { ResourceStatus } from "@/ui/ResourceStatus";
 import { Frame } from "./Frame";
 
 function NotFound({ what }: { what: string }) {
@@ -16,6 +19,11 @@ function NotFound({ what }: { what: string }) {
   );
 }
 
+function SummaryProblems({ resource }: { resource: Resource }) {
+  const page = route.value[resource.storage ? 3 : 2] ?? "summary";
+  return page === "summary" ? <ResourceProblems resource={resource} /> : null;
+}
+
 function GuestFrame({ vmid }: { vmid: string }) {
   const guest = guests.value.find((entry) => entry.vmid === Number(vmid));
   if (!guest) return <NotFound what={`Guest ${vmid}`} />;
@@ -26,7 +34,12 @@ function GuestFrame({ vmid }: { vmid: string }) {
       props={{ guest }}
       title={guest.name}
       actions={<GuestActions guest={guest} />}
-      notice={<GuestNotices guest={guest} />}
+      notice={
+        <>
+          <GuestNotices guest={guest} />
+          <SummaryProblems resource={guest} />
+        </>
+      }
       subtitle={
         <>
           {guest.type === "qemu" ? "Virtual machine" : "Container"} {vmid} on{" "}
@@ -35,7 +48,7 @@ function GuestFrame({ vmid }: { vmid: string }) {
       }
       badges={
         <>
-          <Status value={guest.template ? "template" : guest.status} />
+          <ResourceStatus resource={guest} />
           {guest.lock && (
             <Badge tone="warning">{guest.lock === "suspended" ? "Hibernated" : `Locked: ${guest.lock}`}</Badge>
           )}
@@ -57,7 +70,8 @@ function NodeFrame({ name }: { name: string }) {
       title={name}
       subtitle="Node"
       actions={<NodeActions node={name} />}
-      badges={<Status value={node.status} />}
+      badges={<ResourceStatus resource={node} />}
+      notice={<SummaryProblems resource={node} />}
     />
   );
 }
@@ -76,7 +90,8 @@ function StorageFrame({ node, name }: { node: string; name: string }) {
           Storage on <a href={link("node", node)}>{node}</a>
         </>
       }
-      badges={<Status value={storage.status} />}
+      badges={<ResourceStatus resource={storage} />}
+      notice={<SummaryProblems resource={storage} />}
     />
   );
 }

@@ -1,8 +1,9 @@
 import { ChevronDown, ChevronUp } from "lucide-preact";
 import { recentTasks } from "@/state";
 import { preference } from "@/state/preferences";
-import { taskFailed, taskTitle } from "@/state/tasks";
+import { taskTitle } from "@/state/tasks";
 import { Badge, TaskTable } from "@/ui";
+import { FailedTasks } from "./FailedTasks";
 import { Splitter } from "./Splitter";
 
 const panel = preference<"open" | "closed">("tasks", "closed");
@@ -35,8 +36,8 @@ export function TaskPanel() {
         <strong>Tasks</strong>
         {running > 0 && <Badge tone="info">{running} running</Badge>}
         {latest && <span class="muted ellipsis">Latest: {taskTitle(latest.upid)}</span>}
-        {latest?.status && taskFailed(latest.status) && <Badge tone="error">Failed</Badge>}
       </button>
+      <FailedTasks />
       {open && <TaskTable compact query={{ data: tasks }} />}
     </aside>
   );

@@ -4,15 +4,15 @@ import type { Resource } from "@/api";
 import { splitList } from "@/lib/format";
 import { resourceLink, resourceName } from "@/state";
 import { classes } from "./Button";
-import { statusTone } from "./display";
 import { Name } from "./Name";
+import { resourceTitle, resourceTone } from "./ResourceStatus";
 
 const ICONS: Record<string, LucideIcon> = { qemu: Monitor, lxc: Box, node: Server, storage: Database };
 
 export function ResourceIcon({ resource }: { resource: Resource }) {
   const Icon = resource.template ? FileBox : ICONS[resource.type];
   return (
-    <span class={`resource-icon ${resource.type} ${statusTone(resource.status)}`} title={resource.status}>
+    <span class={`resource-icon ${resource.type} ${resourceTone(resource)}`} title={resourceTitle(resource)}>
       <Icon />
     </span>
   );

@@ -1,3 +1,4 @@
+import { useEffect, useRef, useState } from "preact/hooks";
 import { type ClusterNode, type Resource, type Storage, useQuery } from "@/api";
 import { bytes, duration, plural } from "@/lib/format";
 import { can, guests, link, nodes, storages } from "@/state";
@@ -63,9 +64,17 @@ function Protection() {
   );
 }
 
+/** The cluster's graphs. They and the chart library load when they are scrolled into view. */
 function Trends() {
-  const { data } = useQuery(can("/", "Sys.Audit") ? "trends" : null, () => import("./Trends"), { live: false });
-  return data ? <data.default /> : null;
+  const place = useRef<HTMLDivElement>(null);
+  const [isSeen, setSeen] = useState(false);
+  useEffect(() => {
+    const observer = new IntersectionObserver((entries) => entries.some((one) => one.isIntersecting) && setSeen(true));
+    if (place.current) observer.observe(place.current);
+    return () => observer.disconnect();
+  }, []);
+  const { data } = useQuery(isSeen ? "trends" : null, () => import("./Trends"), { live: false });
+  return data ? <data.default /> : <div ref={place} class="trends-place" />;
 }
 
 function Capacity({ label, used, size }: { label: string; used: number; size: number }) {
@@ -91,7 +100,7 @@ export default function Overview() {
     <>
       <Attention />
       <FirstSteps />
-      <div class="stats">
+      <div class="stats overview">
         <Stat
           label="Guests running"
           value={`${running.length} of ${guests.value.length}`}
@@ -112,7 +121,6 @@ export default function Overview() {
         />
         <Protection />
       </div>
-      <Trends />
       <Table title="Nodes" query={{ data: nodes.value }} columns={NODE_COLUMNS} />
       <div class="columns">
         <Table
@@ -137,6 +145,7 @@ export default function Overview() {
           />
         )}
       </div>
+      {can("/", "Sys.Audit") && <Trends />}
     </>
   );
 }

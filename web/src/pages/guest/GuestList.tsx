@@ -3,7 +3,9 @@ import { type Guest, type Row, useApi } from "@/api";
 import { ago, bytes, dateTime, duration } from "@/lib/format";
 import { guests, onlineNodes, resourceName } from "@/state";
 import { useAddresses } from "@/state/addresses";
+import { stateOf } from "@/state/health";
 import { Badge, Button, type Column, Menu, ResourceLink, Status, Table, Tags, Usage } from "@/ui";
+import { ResourceStatus } from "@/ui/ResourceStatus";
 import { useColumns } from "@/ui/useColumns";
 import { guestActions } from "./actions";
 import { bulkActions } from "./bulk";
@@ -14,7 +16,6 @@ const IP = { title: "IP address", optional: true };
 const BACKUP = { title: "Last backup", optional: true };
 const BACKUP_POLL_MS = 60_000;
 
-const statusOf = (guest: Guest) => (guest.template ? "template" : guest.status);
 const whileRunning = (guest: Guest, value?: number) => (guest.status === "running" ? value : undefined);
 
 function LastBackup({ row }: { row?: Coverage }) {
@@ -33,7 +34,7 @@ function allColumns(
 ): (Column<Guest> & { optional?: boolean })[] {
   return [
     { title: "Guest", value: resourceName, render: (guest) => <ResourceLink resource={guest} /> },
-    { title: "Status", value: statusOf, render: (guest) => <Status value={statusOf(guest)} /> },
+    { title: "Status", value: stateOf, render: (guest) => <ResourceStatus resource={guest} compact /> },
     { title: "Node", value: "node" },
     { ...IP, value: ({ vmid }) => addresses?.get(vmid)?.join(", ") },
     { title: "CPU", value: "cpu", wideOnly: true, render: (guest) => <Usage used={whileRunning(guest, guest.cpu)} /> },

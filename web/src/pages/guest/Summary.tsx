@@ -126,12 +126,6 @@ export default function Summary({ guest }: { guest: Guest }) {
   const running = guest.status === "running";
   return (
     <>
-      {status?.qmpstatus === "io-error" && (
-        <Notice tone="error">
-          The VM is paused after a disk error. Check that its storage is online and has free space, then resume it.
-        </Notice>
-      )}
-      {status?.qmpstatus === "paused" && <Notice tone="warning">The guest is paused.</Notice>}
       {status?.warnings?.map((warning) => (
         <Notice key={warning} tone="warning">
           {warning}
