@@ -74,7 +74,8 @@ function fixFor(guest: Guest, { key, text }: Obstacle, config?: Config): Fix | u
 /** `onFixed` is called after a fix that changes the guest's config without a dialog. */
 export function Obstacles({ guest, cause, onFixed }: { guest: Guest; cause: string; onFixed?: () => void }) {
   const [failure, setFailure] = useState("");
-  const obstacles = parseObstacles(cause);
+  // HA also gives a reason against the node that the guest is leaving.
+  const obstacles = parseObstacles(cause).filter(({ text }) => text !== `${guest.node} is in maintenance`);
   const needsConfig = obstacles.some(({ key }) => key);
   const config = useApi<Config>(needsConfig ? `${guestPath(guest)}/config` : null, undefined, { live: false });
   const names = nodes.value.map(({ node }) => node);

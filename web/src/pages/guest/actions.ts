@@ -60,7 +60,7 @@ export function lockingTask(guest: Guest): Task | undefined {
 }
 
 /** Return the power actions that apply to the guest's state, the usual one first. */
-export function powerActions(guest: Guest, paused = false): Action[] {
+export function powerActions(guest: Guest, paused = Boolean(guest.paused)): Action[] {
   const [isVm, offline] = [guest.type === "qemu", unreachable(guest, "VM.PowerMgmt")];
   const disabled = refusal(guest, "VM.PowerMgmt");
   const request = (verb: string, params?: Params) => post(`${guestPath(guest)}/status/${verb}`, params);
@@ -173,7 +173,7 @@ async function editTags(guest: Guest) {
 }
 
 /** Return all actions in the order of a menu. Those that never apply to this kind of guest are left out. */
-export function guestActions(guest: Guest, paused = false): Action[] {
+export function guestActions(guest: Guest, paused = Boolean(guest.paused)): Action[] {
   const lifecycle = () => import("./lifecycle");
   const isReal = !guest.template;
   const hasOtherNode = onlineNodes.value.some((node) => node !== guest.node);
