@@ -213,6 +213,8 @@ class ConfigCheck(Check):
 
     name = "config"
     BATCH = 200
+    # Up to this many files are read one by one, which is cheaper than going through all guests.
+    FEW = 10
 
     def __init__(self, host: OperationContext) -> None:
         super().__init__()
@@ -251,7 +253,14 @@ class ConfigCheck(Check):
         return Result([*self._findings.values()])
 
     async def _read(self, paths: set[str]) -> dict[str, tuple[bytes, int]]:
-        return {path: await load(self._host.store, path) for path in sorted(paths)}
+        # The inventory has the guests' files already, which saves a call for each after a bulk change.
+        files = await self._host.inventory.all() if len(paths) > self.FEW else ()
+        guests = {
+            file.path: (file.text.encode(), file.version)
+            for file in files
+            if file.path in paths and file.text.isascii()
+        }
+        return guests | {path: await load(self._host.store, path) for path in sorted(paths - guests.keys())}
 
     async def _read_listed(self) -> dict[str, tuple[bytes, int]]:
         """Return the files that differ from the validated versions. A deleted one has version 0."""
@@ -259,13 +268,7 @@ class ConfigCheck(Check):
         listed = {entry.path: entry.version for entry in entries}
         paths = {path for path, version in self._versions.items() if listed.get(path) != version}
         paths |= {path for path in listed.keys() - self._versions.keys() if config_files.is_config_file(path)}
-        # The inventory has these already, which saves a call for each guest.
-        guests = {
-            file.path: (file.text.encode(), file.version)
-            for file in await self._host.inventory.all()
-            if file.path in paths and file.text.isascii()
-        }
-        return guests | await self._read(paths - guests.keys())
+        return await self._read(paths)
 
     async def _validate(self, contents: Mapping[str, tuple[bytes, int]]) -> None:
         paths = sorted(contents)

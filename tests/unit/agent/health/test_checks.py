@@ -53,6 +53,17 @@ async def test_config_files_are_validated_once_for_each_version(store, monkeypat
     assert await changed(store, check, "nodes/n1", None) == []
 
 
+async def test_a_bulk_change_does_not_cost_a_store_call_for_each_guest(store, monkeypatch):
+    check = ConfigCheck(store.host)
+    await check.run([])
+    reads = spy(monkeypatch, store.client, "get")
+    for vmid in range(200, 250):
+        store.write(path := f"nodes/n1/qemu-server/{vmid}.conf", "memory: 64\n")
+        check.on_path(path)
+    assert await changed(store, check, VM, "memory: lots\n") == ["config-error/100"]
+    assert reads == []
+
+
 async def test_a_firewall_file_follows_the_names_that_the_datacenter_defines(store):
     check, broken = ConfigCheck(store.host), ["firewall-error/firewall/100.fw"]
     assert await changed(store, check, "firewall/100.fw", "[RULES]\nIN ACCEPT -source office\n") == broken
