@@ -12,7 +12,6 @@ from playwright.sync_api import expect
 from web_guests import create_vm
 
 from cluster.guest_lab import until
-from support import fake_zfs
 
 pytestmark = pytest.mark.soak
 
@@ -281,9 +280,16 @@ def test_every_storage_type(ui, api):
         remove(ui, f"new-{kind}")
 
 
-def test_storage_pickers(ui, api, lab):
+def test_storage_pickers(ui, api):
+    """The scans are mocked, because the lab has neither ZFS nor an NFS server."""
+
+    def mock_scan(path, row):
+        body = json.dumps({"success": 1, "data": [row]})
+        ui.page.route(f"**/nodes/n1/scan/{path}", lambda route: route.fulfill(body=body))
+
+    mock_scan("zfs", {"pool": "tank"})
+    mock_scan("nfs?server=127.0.0.1", {"path": "/export/vms", "options": "*"})
     labels = {one["type"]: one["label"] for one in api.cluster("storage-types").get()}
-    fake_zfs.install(lab.node("n1"))
     ui.go("datacenter/storage")
     ui.menu("Add storage", labels["zfspool"])
     expect(ui.dialog.locator("datalist option")).to_have_attribute("value", "tank")
@@ -294,9 +300,6 @@ def test_storage_pickers(ui, api, lab):
 
     ui.menu("Add storage", labels["nfs"])
     ui.fill({"Server": "127.0.0.1"})
-    # The lab has no NFS server.
-    exports = json.dumps({"success": 1, "data": [{"path": "/export/vms", "options": "*"}]})
-    ui.page.route("**/nodes/n1/scan/nfs?server=127.0.0.1", lambda route: route.fulfill(body=exports))
     ui.click("List exports")
     ui.click("/export/vms")
     expect(ui.field("Export")).to_have_value("/export/vms")
