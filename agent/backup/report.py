@@ -38,7 +38,7 @@ class Report:
         return UndoStep(kind=REPORT_INTERRUPTED, arguments=arguments)
 
     async def record_guest(self, vmid: Vmid, status: Status, message: str = "") -> None:
-        await results.record(self.host, path_of(GUESTS, vmid), Run(time.time(), status, message, self.upid))
+        await results.record(self.host, path_of(GUESTS, vmid), Run(time.time(), status, message, self.upid, self.job))
         if vmid in self.pending:
             self.pending.remove(vmid)
 

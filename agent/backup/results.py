@@ -32,6 +32,8 @@ class Run(msgspec.Struct, frozen=True):
     status: Status
     message: str = ""
     task: str = ""
+    # For a guest, the job whose schedule caused the run.
+    job: str = ""
 
     @property
     def is_success(self) -> bool:

@@ -108,13 +108,21 @@ def _failed_guest(vmid: int, guest: Guest) -> Finding | None:
 
 
 def _failed_job(job: Job, guests: Mapping[int, Guest]) -> Finding | None:
-    """Return the problem of a failed run, unless its guests have reported it, and so can also resolve it."""
+    """Return the problem of a failed run, unless a guest still lists it or backups on request have made up for it.
+
+    Another job's success does not: it may write to another storage.
+    """
     if not (failures := _failures(job.history)):
         return None
+    repeated = set()
     for vmid in job.vmids:
         later = [run for run in guests[vmid].history.runs if run.time_s >= failures[0].time_s]
-        if len(later) >= _RUNS_KEPT or not all(run.is_success for run in later):
+        if later and not later[0].is_success:
             return None
+        if len(later) >= _RUNS_KEPT or not all(run.is_success for run in later):
+            repeated.add(any(run.is_success and not run.job for run in later))
+    if repeated == {True}:
+        return None
     cause = f"the last run of backup job {job.id}"
     remedy = "Remove the cause; the entry stays until a scheduled run succeeds."
     return _failed("backup-job-failed", job.id, CLUSTER, cause=cause, remedy=remedy, failures=failures)

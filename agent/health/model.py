@@ -1,5 +1,7 @@
 """What a health problem is, and how the reports of several nodes and moments combine into one list. Pure."""
 
+import re
+import zlib
 from collections.abc import Iterable, Mapping
 from enum import IntEnum, StrEnum
 
@@ -8,6 +10,7 @@ from msgspec.structs import replace
 
 CLUSTER = "cluster"
 _TEXT_MAX = 400
+_MEASUREMENT = re.compile(r"[0-9.]+ ?(?:%|(?:[kKMGT]i?B|m?s)\b)")
 
 
 class Severity(IntEnum):
@@ -70,6 +73,8 @@ class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
     task: str = ""
     # Rises when the problem gets worse without changing its severity.
     level: int = 0
+    # Distinguishes the faults that share an ID. Another fault counts as worse. See `fault_of`.
+    fault: int = 0
     notify: Notify = Notify.both
     # Unix times at which the problem began, and at which it began or last got worse. See `stamp`.
     since_s: float = 0.0
@@ -95,6 +100,11 @@ def sentence(text: str) -> str:
     return f"{text}." if len(text) < _TEXT_MAX else f"{text[: _TEXT_MAX - 1]}…"
 
 
+def fault_of(*messages: str) -> int:
+    """Return a checksum of messages without their measurements, such as `81%`, which change while a fault lasts."""
+    return zlib.crc32(_MEASUREMENT.sub("", "\n".join(sorted(messages))).encode(errors="replace"))
+
+
 def guest_label(kind: str, vmid: int | str) -> str:
     return f"{'VM' if kind == 'vm' else 'Container'} {vmid}"
 
@@ -104,7 +114,9 @@ def stamp(found: Finding, before: Finding | None, now_s: float) -> Finding:
     if before is None:
         since_s = min(found.since_s, now_s) or now_s
         return replace(found, since_s=since_s, raised_s=now_s)
-    raised_s = max(now_s, before.raised_s + 1) if found.rank > before.rank else before.raised_s
+    # Nodes may report different faults of a shared object.
+    is_worse = found.rank > before.rank or (found.node == before.node and found.fault != before.fault)
+    raised_s = max(now_s, before.raised_s + 1) if is_worse else before.raised_s
     return replace(found, since_s=before.since_s, raised_s=raised_s)
 
 

@@ -28,7 +28,7 @@ from kvorum.node import write_atomically
 from . import acknowledgements, node_rules, reports
 from .acknowledgements import Acknowledgement
 from .check import Check, Result, repeat
-from .ledger import Ledger, Notifier
+from .ledger import Ledger, Notifier, QuorumNotifier
 from .model import CLUSTER, Finding, changes, merge, stamp
 from .reports import CLUSTER_KEY, LEDGER_KEY, NODE_KEY, Report, Standing
 
@@ -83,7 +83,8 @@ class HealthMonitor:
         self._inputs: object = None
         self._ready_at_s = self._isolated_at_s = math.inf
         self._is_store_down = False
-        self._notifier = Notifier()
+        self._notifier, self._quorum_notifier = Notifier(), QuorumNotifier()
+        self._omitted_kinds: Collection[str] = ()
         self.coordinator = ""
         self.problems: Mapping[str, Finding] = {}
         self.acknowledged: Mapping[str, Acknowledgement] = {}
@@ -119,7 +120,7 @@ class HealthMonitor:
         self._evaluate()
 
     def without_lapsed(self, stored: Mapping[str, Acknowledgement]) -> dict[str, Acknowledgement]:
-        is_complete = self._own.standing is Standing.ready and not self._unheard()
+        is_complete = self._own.standing is Standing.ready and not self._unheard() and not self.omitted
         return acknowledgements.pruned(stored, self.problems, is_complete=is_complete)
 
     def _take(self, results: dict[str, Result], check: str, result: Result) -> None:
@@ -225,8 +226,14 @@ class HealthMonitor:
             sum(report.omitted for report in (*by_node, self._cluster)),
             [member.name for member in view.members if member.name != here and member.name not in others],
         )
+        self._omitted_kinds = {kind for report in (*by_node, self._cluster) for kind in report.omitted_kinds}
         if coordinator == here:
-            self._notifier.observe(self._ledger, self.problems, self._unheard(), time.monotonic())
+            self._observe(time.monotonic())
+
+    def _observe(self, at_s: float) -> None:
+        self._notifier.observe(
+            self._ledger, self.problems, at_s, silent=self._unheard(), omitted_kinds=self._omitted_kinds
+        )
 
     def _unheard(self) -> Collection[str]:
         """Return the nodes whose problems are unknown for now. Those of an older release never had any listed."""
@@ -260,14 +267,17 @@ class HealthMonitor:
             self._hub.publish(events, now_s=time.time())
 
     def _due_notifications(self, here: str) -> list[Notification]:
-        if self.coordinator != here or not self._membership.view.is_quorate or self._own.standing is not Standing.ready:
-            return []
-        at_s = time.monotonic()
-        self._notifier.observe(self._ledger, self.problems, self._unheard(), at_s)
+        at_s, is_quorate, about_quorum = time.monotonic(), self._membership.view.is_quorate, []
+        lost = self.problems.get("no-quorum") if self.coordinator == here else None
+        if lost or is_quorate:
+            about_quorum = self._quorum_notifier.due(lost, here=here, at_s=at_s, now_s=time.time())
+        if self.coordinator != here or not is_quorate or self._own.standing is not Standing.ready:
+            return about_quorum
+        self._observe(at_s)
         self._ledger, due = self._notifier.due(
             self._ledger, self.problems, self.acknowledged, here=here, at_s=at_s, now_s=time.time()
         )
-        return due
+        return about_quorum + due
 
     async def _flush(self, here: str) -> None:
         """Publish and save what has changed."""

@@ -34,6 +34,8 @@ from .monitor import HealthMonitor
 SAMPLE_S = 15.0
 # A stop that a task requested within this time is not a crash, even if the process had to be killed.
 STOP_WINDOW_S = 180.0
+# A locked guest may be paused for this long between the steps of a task.
+LOCKED_PAUSE_S = 50.0
 
 
 class GuestCheck(Check):
@@ -50,7 +52,8 @@ class GuestCheck(Check):
         self._started_s: dict[Vmid, float] = {}
         # The guests that were seen running here. libvirt also reports a failed start as a crash.
         self._ran: set[Vmid] = set()
-        self._listed: set[Vmid] = set()
+        # When each paused guest was first seen so, in monotonic time.
+        self._listed: dict[Vmid, float] = {}
 
     def on_event(self, event: ClusterEvent) -> None:
         if event.kind is Kind.guest and (event.action != "changed" or Vmid(int(event.subject)) in self._listed):
@@ -79,21 +82,27 @@ class GuestCheck(Check):
             self._changed = None
             raise
         found = [] if changed is None else [one for one in previous if int(one.key) not in changed]
-        self._listed = set() if changed is None else self._listed - changed
+        before, at_s = self._listed, time.monotonic()
+        self._listed = {} if changed is None else {vmid: before[vmid] for vmid in before.keys() - changed}
         crashed = {int(one.key) for one in previous if one.kind == "guest-crashed"}
         for file, seen in observed:
             if seen.state is RunState.paused:
                 # Its lock decides whether that is a problem.
-                self._listed.add(file.vmid)
+                self._listed[file.vmid] = before.get(file.vmid, at_s)
             if seen.reason == "prelaunch" and self._host.queue.holder(file.vmid) is not None:
                 continue  # it is still starting
             has_crashed = self._has_crashed(file.vmid, was_listed=file.vmid in crashed)
             if seen.state is RunState.stopped:
                 self._ran.discard(file.vmid)
-            found += filter(None, [node_rules.of_guest(file, seen, has_crashed=has_crashed)])
+            is_busy = at_s - self._listed.get(file.vmid, at_s) < LOCKED_PAUSE_S or self._has_task(file.vmid)
+            found += filter(None, [node_rules.of_guest(file, seen, has_crashed=has_crashed, is_busy=is_busy)])
         # The reason of a pause can change without a change of state.
-        self._changed = None if self._changed is None else self._changed | self._listed
+        self._changed = None if self._changed is None else self._changed | self._listed.keys()
         return Result(found, 4 * SAMPLE_S if self._listed else math.inf)
+
+    def _has_task(self, vmid: Vmid) -> bool:
+        # A backup leaves the queue while it copies.
+        return self._host.queue.holder(vmid) is not None or vmid in self._host.backing_up
 
     def _has_crashed(self, vmid: Vmid, *, was_listed: bool) -> bool:
         if vmid not in self._ran or vmid not in self._host.vm_exits:

@@ -14,9 +14,11 @@ from kvorum.config.calendar import parse_schedule
 from kvorum.config.replication import Job
 
 from .backup_rules import overdue_at, utc
-from .model import CLUSTER, Finding, Notify, Severity, guest_label, sentence
+from .model import CLUSTER, Finding, Notify, Severity, fault_of, guest_label, sentence
 
 CRITICAL_FRACTION = 0.95
+# Ends an acknowledgement once more, before writes fail.
+EXHAUSTED_FRACTION = 0.99
 # Usage must fall this far below a threshold to count as below it again.
 HYSTERESIS = 0.02
 EXPIRY_ERROR = timedelta(days=3)
@@ -33,7 +35,8 @@ def of_members(view: MembershipView, silent: Collection[str]) -> Iterator[Findin
     """Yield the problems of the membership. `silent` names the online nodes whose agent publishes nothing."""
     if not view.is_quorate:
         online = f"{len(view.members) - len(view.missing)} of {len(view.members)} nodes"
-        cause = f"This node has no quorum and reaches {online}, so nothing can be changed or started."
+        node = view.names.get(view.self_uid, "")
+        cause = f"Node {node} has no quorum and reaches {online}, so nothing can be changed or started there."
         remedy = "Start the missing nodes or repair the cluster network."
         yield Finding("no-quorum", "", Severity.error, CLUSTER, cause, remedy, notify=Notify.never)
     for name in view.missing:
@@ -59,7 +62,8 @@ def store_down(node: str) -> Finding:
     return Finding("store-down", node, Severity.error, f"nodes/{node}", cause, remedy, notify=Notify.never)
 
 
-def of_guest(file: GuestFile, seen: ObservedState, *, has_crashed: bool) -> Finding | None:
+def of_guest(file: GuestFile, seen: ObservedState, *, has_crashed: bool, is_busy: bool = True) -> Finding | None:
+    """Return the problem of a crashed or paused guest. `is_busy` is false if no task accounts for its lock."""
     label, key = guest_label(file.kind, file.vmid), str(file.vmid)
     if seen.state is RunState.stopped and has_crashed:
         cause = f"{label} stopped because its process crashed or was killed."
@@ -72,10 +76,13 @@ def of_guest(file: GuestFile, seen: ObservedState, *, has_crashed: bool) -> Find
         cause = f"{label} is paused {why}."
         return Finding("guest-paused", key, Severity.error, f"guests/{key}", cause, remedy, file.node)
     # Backups, snapshots and migrations pause a guest while they hold its lock.
-    if "lock" in file.config or seen.reason == "save-vm":
+    if ("lock" in file.config and is_busy) or seen.reason == "save-vm":
         return None
-    cause = f"{label} is paused."
-    return Finding("guest-paused", key, Severity.warning, f"guests/{key}", cause, "Resume or stop it.", file.node)
+    cause, remedy = f"{label} is paused.", "Resume or stop it."
+    if "lock" in file.config:
+        cause = sentence(f"{label} is paused and locked ({file.config.get('lock')}), but no task is working on it")
+        remedy = "Read its last task's log, and make sure that it runs on no other node before you unlock it."
+    return Finding("guest-paused", key, Severity.warning, f"guests/{key}", cause, remedy, file.node)
 
 
 def of_storage(
@@ -91,16 +98,22 @@ def of_storage(
         yield Finding("storage-unavailable", own_key, Severity.error, subject, cause, remedy, node)
         return
     key, name = (storage, storage) if is_shared else (own_key, f"{storage} on {node}")
-    before = next((one.severity for one in previous if one.id == f"storage-full/{key}"), Severity.notice)
+    before = next((one.rank for one in previous if one.id == f"storage-full/{key}"), (Severity.notice, 0))
     fraction = health.used_bytes / ((health.used_bytes + health.free_bytes) or 1)
-    for severity, threshold in ((Severity.error, CRITICAL_FRACTION), (Severity.warning, FULL_FRACTION)):
-        if fraction >= threshold - (HYSTERESIS if before >= severity else 0):
+    for severity, level, threshold in (
+        (Severity.error, 1, EXHAUSTED_FRACTION),
+        (Severity.error, 0, CRITICAL_FRACTION),
+        (Severity.warning, 0, FULL_FRACTION),
+    ):
+        if fraction >= threshold - (HYSTERESIS if before >= (severity, level) else 0):
             cause, remedy = f"Storage {name} is {fraction:.0%} full.", "Delete or move volumes, or enlarge the storage."
-            yield Finding("storage-full", key, severity, subject, cause, remedy, node)
+            yield Finding("storage-full", key, severity, subject, cause, remedy, node, level=level)
             break
     if warning := re.sub(r"(^|; )\d+% full$", "", health.warning):
         cause = sentence(f"storage {name} reports: {warning}")
-        yield Finding("storage-warning", key, Severity.warning, subject, cause, "Check its disks and pool.", node)
+        severity = Severity[health.severity]
+        remedy = "Check its settings." if severity is Severity.notice else "Check its disks, pool and connections."
+        yield Finding("storage-warning", key, severity, subject, cause, remedy, node, fault=fault_of(warning))
 
 
 def of_replica(node: str, job: Job, state: JobState, now_s: float) -> Finding | None:
@@ -170,6 +183,7 @@ def of_host_checks(node: str, checks: Iterable[Check]) -> list[Finding]:
             sentence(f"the {one.name} check of {node} found: {one.message}"),
             sentence(one.fix),
             node,
+            fault=fault_of(*(other.message for other in failed if other.name == one.name)),
         )
         for one in {one.name: one for one in sorted(failed, key=lambda one: one.status == "failure")}.values()
     ]

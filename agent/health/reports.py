@@ -36,6 +36,7 @@ class Report(msgspec.Struct, frozen=True, omit_defaults=True):
     findings: dict[str, tuple[Finding, ...]] = {}
     figures: dict[str, int] = {}
     omitted: int = 0
+    omitted_kinds: frozenset[str] = frozenset()
     standing: Standing = Standing.starting
     is_coordinator: bool = False
 
@@ -68,7 +69,8 @@ def fitted(report: Report) -> Report:
     while True:
         kept = {id_ for _, id_ in in_turn[:count]}
         findings = {name: tuple(one for one in found if one.id in kept) for name, found in report.findings.items()}
-        shorter = replace(report, findings=findings, omitted=len(in_turn) - count)
+        kinds = frozenset(id_.partition("/")[0] for _, id_ in in_turn[count:])
+        shorter = replace(report, findings=findings, omitted=len(in_turn) - count, omitted_kinds=kinds)
         if len(encode(shorter)) <= VALUE_MAX:
             return shorter
         count = count * 3 // 4

@@ -10,13 +10,14 @@ from functools import partial
 from typing import Any
 
 from agent.access.authz.authorizer import current_authorizer
-from agent.access.authz.health import acl_path, visibility
+from agent.access.authz.health import HA_KINDS, acl_path, visibility
 from agent.access.authz.requirements import perm
+from agent.access.authz.rules.ha import READS_HA
 from agent.ha import admission
 from agent.ha.status import HaSnapshot, HaSnapshotReader
 from agent.health import acknowledgements, cluster_checks, cluster_rules, node_checks
 from agent.health.acknowledgements import COMMENT_MAX, Acknowledgement
-from agent.health.model import Finding, Severity, title_of
+from agent.health.model import Finding, Severity, sentence, title_of
 from agent.notifications.dispatcher import Dispatcher
 from agent.notifications.watching import NotificationWatcher
 from agent.store.edit import change
@@ -74,8 +75,10 @@ class HealthService(health_pb2_grpc.HealthServiceServicer):
             quorate=self._membership.view.is_quorate,
             unchecked_nodes=monitor.unchecked,
         )
-        severities = set()
+        severities, reads_ha = set(), principal.may("/", *READS_HA.privileges, is_any_enough=True)
         for one in response.problems:
+            if one.kind in HA_KINDS and not reads_ha:
+                one.cause = sentence(one.cause.partition(":")[0])
             if not one.HasField("acknowledgement"):
                 severities.add(one.severity)
             elif not audits(acl_path(one.object)):

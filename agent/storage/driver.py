@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapp
 from dataclasses import dataclass, field
 from enum import StrEnum
 from pathlib import Path
-from typing import Protocol
+from typing import Literal, Protocol
 
 from agent.storage.environment import Environment
 from agent.storage.naming import Content, ImageFormat, VolumeName
@@ -68,6 +68,10 @@ class VolumeInfo:
     verification: Verification | None = None
 
 
+# How serious a storage's warning is: advice, a fault that it tolerates, or one that makes writes fail now or soon.
+WarningSeverity = Literal["notice", "warning", "error"]
+
+
 @dataclass(frozen=True, slots=True)
 class Status:
     total_bytes: int
@@ -77,6 +81,7 @@ class Status:
     warning: str = ""
     # A thin pool is running out of metadata space, which the figures above do not show.
     is_metadata_short: bool = False
+    severity: WarningSeverity = "warning"
 
 
 class SnapshotMethod(StrEnum):

@@ -8,6 +8,7 @@ import msgspec
 
 from kvorum.errors import KvorumError
 
+from .driver import WarningSeverity
 from .manager import Storages
 
 log = logging.getLogger(__name__)
@@ -27,6 +28,7 @@ class Health(msgspec.Struct, frozen=True, omit_defaults=True):
     free_bytes: int = 0
     error: str = ""
     warning: str = ""
+    severity: WarningSeverity = "warning"
 
 
 class StorageMonitor:
@@ -56,10 +58,8 @@ class StorageMonitor:
             return
         fraction = status.used_bytes / ((status.used_bytes + status.free_bytes) or 1)
         warnings = [status.warning, f"{fraction:.0%} full" if fraction >= FULL_FRACTION else ""]
-        self._record(
-            id_,
-            Health(status.total_bytes, status.used_bytes, status.free_bytes, warning="; ".join(filter(None, warnings))),
-        )
+        sizes = status.total_bytes, status.used_bytes, status.free_bytes
+        self._record(id_, Health(*sizes, warning="; ".join(filter(None, warnings)), severity=status.severity))
 
     def _record(self, id_: str, health: Health) -> None:
         before = self._last.get(id_, Health())

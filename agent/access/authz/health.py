@@ -6,6 +6,8 @@ from .requirements import Principal
 
 # Every user sees the state of the nodes.
 _PUBLIC_KINDS = frozenset({"no-quorum", "node-offline", "node-maintenance"})
+# The details after the colon are HA's reasons, which name other guests, rules and the nodes' memory.
+HA_KINDS = frozenset({"ha-error", "ha-recovering"})
 _ROOTS = {"guests": "/vms", "storages": "/storage", "nodes": "/nodes"}
 
 

@@ -11,6 +11,7 @@ from .lvm import LvmStorage, Row, is_active, lvm, report, snapshot_volume, used_
 from .pool import own_name, round_up
 
 WARNING_PERCENT = 80
+ERROR_PERCENT = 95
 
 
 class ThinStorage(LvmStorage, Snapshots, Clones):
@@ -49,8 +50,8 @@ class ThinStorage(LvmStorage, Snapshots, Clones):
         percent, part = max((float(row[f"{part}_percent"] or 0), part) for part in ("data", "metadata"))
         warning = f"thin pool {part} is {percent:.0f}% full; writes fail at 100%" if percent >= WARNING_PERCENT else ""
         total, used = int(row["lv_size"]), used_bytes(row)
-        is_short = float(row["metadata_percent"] or 0) >= WARNING_PERCENT
-        return Status(total, used, total - used, warning, is_metadata_short=is_short)
+        is_short, is_critical = (float(row["metadata_percent"] or 0) >= at for at in (WARNING_PERCENT, ERROR_PERCENT))
+        return Status(total, used, total - used, warning, is_short, "error" if is_critical else "warning")
 
     async def create_snapshot(self, name: str, snapshot: str) -> None:
         await lvm("lvcreate", "-s", "-pr", "-n", snapshot_volume(name, snapshot), self._lv(name))

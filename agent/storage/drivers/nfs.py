@@ -37,7 +37,8 @@ class NfsStorage(MountedStorage):
     async def status(self) -> Status:
         status, mount = await super().status(), self._current()
         if mount and "local_lock=all" not in mount.options and Content.images in self.options.content:
-            return replace(status, warning="the server holds file locks, which delays HA recovery; NFSv3 avoids this")
+            warning = "the server holds file locks, which delays HA recovery; NFSv3 avoids this"
+            return replace(status, warning=warning, severity="notice")
         return status
 
 

@@ -193,7 +193,8 @@ class ZfsStorage(PoolStorage, Snapshots, Clones, Renames):
         used, free = int(values["used"]), int(values["available"])
         command = ["zpool", "list", "-H", "-o", "health", self.pool.partition("/")[0]]
         health = (await run(command, timeout_s=COMMAND_TIMEOUT_S)).text.strip()
-        return Status(used + free, used, free, "" if health == "ONLINE" else f"the pool is {health}")
+        warning, is_usable = "" if health == "ONLINE" else f"the pool is {health}", health in ("ONLINE", "DEGRADED")
+        return Status(used + free, used, free, warning, severity="warning" if is_usable else "error")
 
     async def create_snapshot(self, name: str, snapshot: str) -> None:
         await zfs("snapshot", f"{self.dataset(name)}@{snapshot}")

@@ -11,12 +11,15 @@ from agent.access.authz.authorizer import serve_with
 from agent.access.authz.permissions import build_acl_index
 from agent.access.authz.requirements import Principal
 from agent.access.caller import Caller, CallerKind, calling_as
+from agent.doctor.checks import Check
 from agent.events.detector import Kind
 from agent.events.filters import may_see
-from agent.health import exposition
+from agent.health import cluster_rules, exposition, node_rules
 from agent.health.model import Finding, Notify, Severity
 from agent.services.event import kinds_of
 from agent.services.health import HealthService
+from agent.storage.monitor import Health
+from ha.status import State
 from kvorum.config.user_cfg import UserConfig
 from kvorum.errors import InvalidInput, NotFound, PermissionDenied
 from kvorum.v1 import health_pb2 as pb
@@ -125,7 +128,7 @@ async def test_failures_and_restarts_keep_start_times_and_acknowledgements_and_s
 
 
 @scenario
-async def test_a_node_without_quorum_answers_but_does_not_notify(cluster, n1, n2, n3):
+async def test_a_node_without_quorum_answers_and_notifies_only_that(cluster, n1, n2, n3):
     await cluster.start()
     n1.side = 2
     await cluster.set(cluster.findings, BROKEN, wait_s=LONG_S)
@@ -136,7 +139,7 @@ async def test_a_node_without_quorum_answers_but_does_not_notify(cluster, n1, n2
     n1.side = 1
     cluster.gossip()
     await sleep(LONG_S)
-    assert cluster.titles() == ["Configuration error"]
+    assert sorted(cluster.titles()) == ["Configuration error", "No quorum", "Resolved: No quorum"]
     assert n1.monitor.problems == n2.monitor.problems == {BROKEN.id: before}
 
 
@@ -242,3 +245,97 @@ async def test_users_see_and_acknowledge_only_what_their_rights_allow(cluster, n
     for user, shown in (("owner@pve", ("", "")), ("auditor@pve", ("keeper@pve", "internal"))):
         (known,) = (one.acknowledgement for one in (await call(n1, "GetHealth", user)).problems if one.id == PAUSED.id)
         assert (known.user, known.comment) == shown and known.time
+
+
+@scenario
+async def test_the_last_node_reports_the_lost_quorum(cluster, n1, n2, n3):
+    await cluster.start()
+    for down_s, titles in ((40, []), (10 * LONG_S, ["No quorum", "Resolved: No quorum"])):
+        n1.kill()
+        n2.kill()
+        await sleep(down_s)
+        assert cluster.titles() == titles[:1]
+        n1.start()
+        n2.start()
+        await sleep(LONG_S)
+        assert cluster.titles() == titles[1:]
+
+
+@scenario
+async def test_problems_that_begin_or_end_one_by_one_are_sent_in_batches(cluster, n1, n2, n3):
+    await cluster.start()
+    paused = [replace(PAUSED, key=str(vmid)) for vmid in range(100, 130)]
+    for count in range(1, 31):
+        await cluster.set(n2.findings, *paused[:count], wait_s=30)
+    await sleep(LONG_S)
+    assert sum(one.message.count("is paused") for one in cluster.sent) == 30
+    assert len(cluster.titles()) == 4
+    for count in reversed(range(30)):
+        await cluster.set(n2.findings, *paused[:count], wait_s=30)
+    await sleep(LONG_S)
+    assert cluster.titles() == ["Resolved: Guest paused: guest 100", "Resolved: Guest paused (29 problems)"]
+
+
+@scenario
+async def test_a_problem_that_no_longer_fits_into_the_list_is_not_resolved(cluster, n1, n2, n3):
+    failed = [replace(BROKEN, key=f"{number:03}") for number in range(600)]
+    await cluster.start()
+    await cluster.set(cluster.findings, *failed, wait_s=LONG_S)
+    cluster.titles()
+    flood = [replace(BROKEN, kind="ha-recovering", key=str(vmid), notify=Notify.never) for vmid in range(600)]
+    await cluster.set(cluster.findings, *failed, *flood, wait_s=LONG_S)
+    assert failed[-1].id not in n3.monitor.problems
+    await cluster.set(cluster.findings, *failed, wait_s=LONG_S)
+    assert cluster.titles() == []
+
+
+@scenario
+async def test_an_offline_node_does_not_silence_the_replicas_of_the_others(cluster, n1, n2, n3):
+    await cluster.start()
+    n3.kill()
+    await cluster.set(n2.findings, replace(PAUSED, kind="replica-stale"), wait_s=LONG_S)
+    assert cluster.titles() == ["Replica out of date: guest 100"]
+
+
+@scenario
+async def test_an_acknowledgement_does_not_cover_another_fault_with_the_same_id(cluster, n1, n2, n3):
+    def storage(warning, node="n2"):
+        return node_rules.of_storage(node, "thin", Health(100, 10, 90, warning=warning), [], is_shared=True)
+
+    def host(name, *messages):
+        return node_rules.of_host_checks("n2", [Check(name, "warning", one) for one in messages])
+
+    def full(used):
+        return node_rules.of_storage("n2", "thin", Health(100, used, 100 - used), [], is_shared=False)
+
+    await cluster.start()
+    for first, same, other in (
+        (storage("data is 81% full;"), storage("data is 82% full;"), storage("metadata is 82% full;")),
+        (host("disk", "1.5 GB free"), host("disk", "1.4 GB free"), host("disk", "1.4 GB free", "read-only")),
+        (host("services", "down: a"), host("services", "down: a"), host("services", "down: a b")),
+        (full(95), full(96), full(100)),
+    ):
+        await cluster.set(n2.findings, *first)
+        await call(n1, "AcknowledgeProblems", ids=[n2.findings[0].id])
+        await cluster.set(n2.findings, *same)
+        assert n1.monitor.acknowledged
+        await cluster.set(n2.findings, *other)
+        assert not n1.monitor.acknowledged
+    # Nodes that disagree about a shared storage do not raise it in turn.
+    n1.findings += storage("one fault", "n1")
+    await cluster.set(n2.findings, *storage("another fault"))
+    await call(n1, "AcknowledgeProblems", ids=["storage-warning/thin"])
+    await cluster.set(cluster.findings, BROKEN, wait_s=30)
+    assert n3.monitor.acknowledged
+
+
+@scenario
+async def test_the_reasons_of_ha_name_other_guests_and_need_the_right_to_read_ha(cluster, n1, n2, n3):
+    await cluster.start()
+    for state in (State.recovery, State.error):
+        service = SimpleNamespace(state=state, node="n3", cause="n1 has vm:200, which rule payroll keeps apart from it")
+        status = SimpleNamespace(is_drained=None, node_request={}, disarm=None, service_status={"vm:100": service})
+        await cluster.set(cluster.findings, *cluster_rules.of_manager(status))
+        for user, is_shown in (("owner@pve", False), ("auditor@pve", True)):
+            (problem,) = (await call(n1, "GetHealth", user)).problems
+            assert problem.cause.startswith("VM 100 ") and ("vm:200" in problem.cause) == is_shown

@@ -3,6 +3,8 @@
 import math
 import random
 from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -11,10 +13,12 @@ from agent.doctor.checks import Check
 from agent.guests.inventory import GuestFile, GuestKind
 from agent.health import backup_rules, cluster_rules, node_rules, reports
 from agent.health.model import Finding, Notify, Severity, sentence
+from agent.health.node_checks import GuestCheck
 from agent.hypervisors.driver import ObservedState, RunState
 from agent.metrics.cluster_graph import combined
 from agent.replication.state import JobState
-from agent.storage.monitor import Health
+from agent.storage.drivers import lvmthin, zfspool
+from agent.storage.monitor import Health, StorageMonitor
 from agent.tasks.filters import TaskFilter
 from agent.tasks.record import TaskRecord
 from ha.failover_capacity import CapacityReport, FailureScenario, UnplacedGuest
@@ -29,7 +33,7 @@ OK, FAILED = Status.ok, Status.failed
 
 
 def history(*runs):
-    return History(runs=tuple(Run(NIGHT + after_s, status, "no space") for after_s, status in runs))
+    return History(runs=tuple(Run(NIGHT + after_s, status, "no space", "", *job) for after_s, status, *job in runs))
 
 
 def backups(guest, job, after_s, *, selected_s=0):
@@ -49,6 +53,14 @@ def backups(guest, job, after_s, *, selected_s=0):
         (history((900, OK), (60, FAILED)), history((0, FAILED)), HOUR, []),
         (history((990, OK), (950, OK), (900, OK)), history((0, FAILED)), HOUR, []),
         (history((60, OK)), history((0, FAILED)), HOUR, ["backup-job-failed/nightly"]),
+        # Another job's backups do not replace those that failed.
+        (
+            history((900, OK, "local"), (60, FAILED, "nightly")),
+            history((0, FAILED)),
+            HOUR,
+            ["backup-job-failed/nightly"],
+        ),
+        (history(*[(900, OK, "local")] * 3), history((0, FAILED)), HOUR, ["backup-job-failed/nightly"]),
         (history((60, Status.warning)), history((0, Status.warning)), HOUR, []),
         # A new job is not late because of an old manual backup, nor is a new guest.
         (history((-30 * DAY, OK)), history(), HOUR, []),
@@ -103,6 +115,49 @@ def test_a_storage_near_a_threshold_does_not_flap():
     degraded = Health(100, 91, 9, warning="the pool is degraded; 91% full")
     full, warning = node_rules.of_storage("n1", "tank", degraded, [], is_shared=False)
     assert (full.id, warning.cause) == ("storage-full/n1/tank", "Storage tank on n1 reports: the pool is degraded.")
+
+
+async def test_a_guest_that_stays_paused_under_a_lock_is_listed_once_no_task_has_it(monkeypatch):
+    file, clock, holders = GuestFile(100, GuestKind.vm, "n1", "lock: backup\n", 1, 1), SimpleNamespace(), {}
+    host = SimpleNamespace(queue=SimpleNamespace(holder=holders.get), backing_up=set(), node=lambda: "n1")
+    paused = ObservedState(RunState.paused)
+    host.inventory = SimpleNamespace(of_node=AsyncMock(return_value=[file]), find=AsyncMock(return_value=file))
+    host.drivers = {file.kind: SimpleNamespace(observe_all=AsyncMock(return_value={100: paused}))}
+    host.observe, check = AsyncMock(return_value=paused), GuestCheck(host)
+    monkeypatch.setattr("agent.health.node_checks.time", clock)
+
+    async def causes(at_s):
+        clock.monotonic = lambda: at_s
+        return [one.cause for one in (await check.run([])).findings]
+
+    assert await causes(0) == await causes(5) == []
+    holders[100] = "snapshot"
+    assert await causes(60) == []
+    host.backing_up, _ = {100}, holders.clear()
+    assert await causes(120) == []
+    host.backing_up = set()
+    assert await causes(180) == ["VM 100 is paused and locked (backup), but no task is working on it."]
+
+
+@pytest.mark.parametrize(
+    ("state", "expected"), [("ONLINE", []), ("DEGRADED", [Severity.warning]), ("SUSPENDED", [Severity.error])]
+)
+async def test_a_zfs_pool_that_cannot_be_written_is_an_error(monkeypatch, state, expected):
+    monkeypatch.setattr(zfspool, "properties", AsyncMock(return_value={"tank": {"used": "1", "available": "9"}}))
+    monkeypatch.setattr(zfspool, "run", AsyncMock(return_value=SimpleNamespace(text=state)))
+    assert await severities(await zfspool.ZfsStorage.status(SimpleNamespace(pool="tank"))) == expected
+
+
+@pytest.mark.parametrize(("percent", "expected"), [("79", []), ("80", [Severity.warning]), ("95", [Severity.error])])
+async def test_a_thin_pool_that_runs_out_of_metadata_is_an_error(monkeypatch, percent, expected):
+    row = {"lv_size": "100", "lv_attr": "twi-aotz--", "data_percent": "40", "metadata_percent": percent}
+    monkeypatch.setattr(lvmthin, "report", AsyncMock(return_value=[row]))
+    assert await severities(await lvmthin.ThinStorage.status(SimpleNamespace(_pool="pve/data"))) == expected
+
+
+async def severities(status):
+    polled = await StorageMonitor().poll(SimpleNamespace(ids=lambda: ["s"], status=AsyncMock(return_value=status)))
+    return [one.severity for one in node_rules.of_storage("n1", "s", polled["s"], [], is_shared=False)]
 
 
 def test_replicas():
