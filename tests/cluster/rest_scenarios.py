@@ -48,7 +48,7 @@ def test_proxmoxer_creates_starts_updates_and_deletes_guest(rest: Rest, with_tok
     assert guest.status.current.get()["status"] == "running"
     assert node.tasks(upid).log.get()[-1]["t"] == "TASK OK"
     assert upid in [task["upid"] for task in api.cluster.tasks.get()]
-    with pytest.raises(ResourceException, match="is running and cannot be deleted"):
+    with pytest.raises(ResourceException, match=f"unable to destroy VM {vmid} - VM is running$"):
         guest.delete()
     rest.done(api, guest.status.stop.post())
     rest.done(api, guest.delete())

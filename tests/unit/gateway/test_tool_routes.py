@@ -78,3 +78,11 @@ async def test_only_delete_removes_a_metric_servers_token(send, agent):
     await send("PUT", "/cluster/metrics/server/main", {"token": "new"})
     tokens = [one.token if one.HasField("token") else None for one in agent.requests("UpdateMetricServer")]
     assert tokens == [None, "", "new"]
+
+
+async def test_download_url_decompresses_only_on_request(send, agent):
+    form = {"content": "iso", "filename": "a.img", "url": "http://example.org/a.img.zst"}
+    for compression in ("zst", ""):
+        await send("POST", "/nodes/n1/storage/local/download-url", form | {"compression": compression})
+    assert [one.compression for one in agent.requests("FetchCompressedVolume")] == ["zst"]
+    assert len(agent.requests("FetchVolume")) == 1

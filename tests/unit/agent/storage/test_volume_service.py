@@ -42,7 +42,8 @@ CONTENT = bytes(range(256)) * 100
 SUM = hashlib.sha256(CONTENT).hexdigest()
 DISK = "local:100/vm-100-disk-0.raw"
 PACKED = {
-    "/gz": lambda: gzip.compress(CONTENT[:9], mtime=0) + gzip.compress(CONTENT[9:], mtime=0),
+    # OpenWrt's images have a signature after the compressed data.
+    "/gz": lambda: gzip.compress(CONTENT[:9], mtime=0) + gzip.compress(CONTENT[9:], mtime=0) + b"# signature",
     "/xz": lambda: lzma.compress(CONTENT),
     "/bz2": lambda: bz2.compress(CONTENT),
     "/zst": lambda: subprocess.check_output(["zstd"], input=CONTENT),
