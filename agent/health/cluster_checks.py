@@ -10,6 +10,7 @@ from agent.backup import results
 from agent.backup.jobs import load_jobs
 from agent.backup.restore_test import is_copy
 from agent.backup.results import GUESTS, JOBS, History, path_of
+from agent.backup.verifications import VERIFIED
 from agent.backup.vzdump import selected_guests
 from agent.context import AgentContext
 from agent.doctor import config_files
@@ -51,7 +52,8 @@ class BackupCheck(Check):
         self._last: tuple[Result, float] | None = None
 
     def on_path(self, path: str) -> None:
-        if path == JOBS_CFG or (self._guest_paths is not None and path.startswith(("backup-results", USER_CFG))):
+        is_input = path.startswith(("backup-results", USER_CFG)) and not path.startswith(VERIFIED)
+        if path == JOBS_CFG or (self._guest_paths is not None and is_input):
             self.reset()
         elif self._guest_paths is not None and parse_guest_path(path):
             self._changed_paths.add(path)

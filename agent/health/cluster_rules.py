@@ -15,7 +15,7 @@ from kvorum.config.problems import Problem
 from kvorum.firewall.scope import Scope
 from kvorum.ids import Sid
 
-from .model import CLUSTER, Finding, Notify, Severity, guest_label, sentence
+from .model import CLUSTER, Finding, Notify, Severity, fault_of, guest_label, sentence
 
 # Health is visible with Sys.Audit, which does not allow reading these files.
 _RESTRICTED = ("priv/", "user.cfg", "domains.cfg", "notifications.cfg")
@@ -37,6 +37,7 @@ def failover_obstacle(view: View, sid: Sid) -> Finding | None:
         re.sub(rf" on {node}(?=;|$)", " on any other node", why.removeprefix("cannot run it (").removesuffix(")"))
         for node, why in obstacles.to_recover.items()
     }
+    fault = fault_of(*reasons)
     why = reasons.pop() if len(reasons) == 1 else summary(obstacles.to_recover)
     if ":iso/" in why:
         remedy = "Eject the ISO image, or use one on shared storage."
@@ -45,7 +46,7 @@ def failover_obstacle(view: View, sid: Sid) -> Finding | None:
     else:
         remedy = "Provide this on another node, or remove it from the guest."
     cause = sentence(f"{guest_label(kind, vmid)} cannot fail over: {why}")
-    return Finding("cannot-fail-over", vmid, Severity.warning, f"guests/{vmid}", cause, remedy)
+    return Finding("cannot-fail-over", vmid, Severity.warning, f"guests/{vmid}", cause, remedy, fault=fault)
 
 
 def of_reserve(report: CapacityReport, blocked: Iterable[str]) -> Finding | None:
@@ -96,15 +97,18 @@ def of_config_file(path: str, problems: Iterable[Problem]) -> Finding | None:
         return None
     place = f"line {errors[0].line} of {path}" if errors[0].line else f"file {path}"
     more = f" (one of {len(errors)} errors)" if len(errors) > 1 else ""
-    cause = sentence(f"{place} is invalid{more}" + ("" if path.startswith(_RESTRICTED) else f": {errors[0].cause}"))
+    is_restricted = path.startswith(_RESTRICTED)
+    cause = sentence(f"{place} is invalid{more}" + ("" if is_restricted else f": {errors[0].cause}"))
+    level, fault = len(errors), 0 if is_restricted else fault_of(*(one.cause for one in errors))
     if scope := Scope.of_path(path):
         remedy = "Correct the line, which can block more traffic than intended."
-        return Finding("firewall-error", path, Severity.error, _object_of(scope), cause, remedy, level=len(errors))
+        subject = _object_of(scope)
+        return Finding("firewall-error", path, Severity.error, subject, cause, remedy, level=level, fault=fault)
     subject = f"guests/{guest[2]}" if (guest := parse_guest_path(path)) else CLUSTER
     # A guest keeps its problem when its file moves to another node.
     key = str(guest[2]) if guest else path
     remedy = "Correct the file, or restore an earlier version from the config history."
-    return Finding("config-error", key, Severity.error, subject, cause, remedy, level=len(errors))
+    return Finding("config-error", key, Severity.error, subject, cause, remedy, level=level, fault=fault)
 
 
 def of_firewall_rollback(scope: Scope, time_s: float) -> Finding:

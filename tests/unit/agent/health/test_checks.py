@@ -78,6 +78,7 @@ async def test_backups_are_judged_again_only_when_results_jobs_or_guests_change(
     job = "vzdump: nightly\n\tschedule daily\n\tall 1\n"
     assert await changed(store, check, "jobs.cfg", job) == ["backup-failed/100"]
     assert await changed(store, check, VM, "memory: 128\n") == ["backup-failed/100"]
+    assert await changed(store, check, "backup-results/verified/nas/100.json", "{}") == ["backup-failed/100"]
     assert len(assessed) == 1
     assert await changed(store, check, "jobs.cfg", job + "\tenabled 0\n") == []
     assert await changed(store, check, "jobs.cfg", job) == ["backup-failed/100"]

@@ -12,7 +12,7 @@ from agent.backup.results import History, Run, Status
 from agent.doctor.checks import Check
 from agent.guests.inventory import GuestFile, GuestKind
 from agent.health import backup_rules, cluster_rules, node_rules, reports
-from agent.health.model import Finding, Notify, Severity, sentence
+from agent.health.model import Finding, Notify, Severity, sentence, stamp
 from agent.health.node_checks import GuestCheck
 from agent.hypervisors.driver import ObservedState, RunState
 from agent.metrics.cluster_graph import combined
@@ -22,6 +22,7 @@ from agent.storage.monitor import Health, StorageMonitor
 from agent.tasks.filters import TaskFilter
 from agent.tasks.record import TaskRecord
 from ha.failover_capacity import CapacityReport, FailureScenario, UnplacedGuest
+from ha.view import Obstacles
 from kvorum.config.calendar import parse_schedule
 from kvorum.config.problems import Problem
 from kvorum.config.replication import Job
@@ -204,6 +205,22 @@ def test_the_reserve_leaves_out_guests_that_have_their_own_problem():
     report = CapacityReport(1, frozenset({("n1",)}), 1, (loss,))
     assert "vm:100 could not start" in cluster_rules.of_reserve(report, []).cause
     assert cluster_rules.of_reserve(report, ["vm:100"]) is None
+
+
+def test_another_obstacle_or_error_raises_its_problem_again():
+    def blocked(why, *nodes):
+        obstacles = Obstacles(dict.fromkeys(nodes, f"cannot run it ({why})"))
+        view = SimpleNamespace(obstacles={"vm:100": obstacles}, nodes=["owner", *nodes])
+        return cluster_rules.failover_obstacle(view, "vm:100")
+
+    def invalid(line, cause):
+        return cluster_rules.of_config_file("storage.cfg", [Problem("storage.cfg", line, cause)])
+
+    for first, same, other in (
+        (blocked("an ISO", "n2"), blocked("an ISO", "n1", "n3"), blocked("an ISO; a local disk", "n2")),
+        (invalid(3, "no path"), invalid(7, "no path"), invalid(3, "no server")),
+    ):
+        assert [stamp(one, stamp(first, None, 10), 20).raised_s for one in (same, other)] == [10, 20]
 
 
 def test_errors_in_restricted_files_are_not_quoted():
