@@ -1,6 +1,7 @@
 """Running a shell command: find its verb, parse the options, call the operation and print the result."""
 
 import os
+import sys
 from collections.abc import Iterable, Sequence
 from contextlib import closing
 
@@ -142,7 +143,7 @@ def _summary(verb: Verb | Native) -> str:
 
 def _parameters(words: Sequence[str], syntax: Syntax, *, reads_inputs: bool) -> Parameters:
     """Parse and validate a verb's words. Raises UsageError or HelpRequested."""
-    values = parse(words, syntax if reads_inputs else Syntax(syntax.parameters, syntax.arguments))
+    values = parse(words, syntax if reads_inputs else Syntax(syntax.parameters, syntax.arguments, inputs.SWITCHES))
     if reads_inputs:
         values = inputs.resolve_inputs(values, syntax.parameters)
     try:
@@ -155,19 +156,26 @@ def _call(session: Session, verb: Verb, given: Parameters) -> None:
     from gateway.shell.api import Api, operations
 
     operation = operations()[verb.route]
+    names = formats.OPTIONS.keys() & given.keys() - operation.parameters.keys()
+    is_piped = verb.pipes_json and not names and not is_terminal()
     with closing(Api(session)) as api:
         if verb.is_formatted:
-            names = formats.OPTIONS.keys() & given.keys() - operation.parameters.keys()
             api.output = {name: given.pop(name) for name in names}
-            api.log_to = "stdout" if formats.is_text(api.output) else "stderr"
+            api.log_to = "stdout" if formats.is_text(api.output) and not is_piped else "stderr"
         given |= verb.fixed
         result = verb.run(api, verb, given) if verb.run else api.call(verb.route, given)
-    if verb.is_formatted:
+    if is_piped:
+        _print(formats.format_for_pipe(result))
+    elif verb.is_formatted:
         # Python replaces the C locale with a UTF-8 one, so the choice of borders follows the environment instead.
         is_utf8 = "utf" in (os.environ.get("LC_ALL") or os.environ.get("LANG", "")).lower()
         _print(formats.format_result(result, api.output, path=operation.path, is_utf8=is_utf8))
     elif verb.show:
         _print(verb.show(result))
+
+
+def is_terminal() -> bool:
+    return sys.stdout.isatty()
 
 
 def _print(lines: Iterable[str], *, err: bool = False) -> None:

@@ -48,6 +48,13 @@ def _compact_json(data: Any) -> str:
     return json.dumps(data, sort_keys=True, ensure_ascii=False, separators=(",", ":"))
 
 
+def format_for_pipe(data: Any) -> list[str]:
+    """Return a list or an object as JSON, and a scalar as it is."""
+    if isinstance(data, dict | list):
+        return [json.dumps(data, indent=2, ensure_ascii=False)]
+    return format_result(data, {})
+
+
 def is_text(options: Mapping[str, Any]) -> bool:
     return bool(options.get("output-format", "text") == "text")
 

@@ -20,7 +20,8 @@ if TYPE_CHECKING:
     from gateway.shell.api import Api
 
 VM, CT = "/nodes/{node}/qemu/{vmid}", "/nodes/{node}/lxc/{vmid}"
-STDIN_MAX_BYTES = 2**20
+# The most that the guest agent operation accepts.
+STDIN_MAX_BYTES = 64 * 1024
 IMPORT_ATTEMPTS = 10
 POLL_S = 0.25
 
@@ -163,7 +164,7 @@ def agent_exec(api: "Api", verb: Verb, given: Parameters) -> Any:
     if given.get("pass-stdin"):
         data = sys.stdin.buffer.read(STDIN_MAX_BYTES + 1)
         if len(data) > STDIN_MAX_BYTES:
-            raise InvalidInput("standard input is larger than 1 MiB")
+            raise InvalidInput(f"standard input is larger than {STDIN_MAX_BYTES // 1024} KiB")
         request["input-data"] = data.decode()
     started = api.call(verb.route, guest | request)
     if not given["synchronous"]:

@@ -16,7 +16,9 @@ from kvorum.errors import InvalidInput
 # No argument can contain NUL, so this marks a password option that was given without a value.
 _PROMPT = "\0"
 _PASSWORDS = ("password", "cipassword")
-BARE = {**dict.fromkeys(_PASSWORDS, _PROMPT), "agent": "1"}
+# Options that are not booleans, but for which 1 means "on".
+SWITCHES = dict.fromkeys(("agent", "compress", "fleecing", "ha-managed", "hotplug", "stdout"), "1")
+BARE = dict.fromkeys(_PASSWORDS, _PROMPT) | SWITCHES
 
 
 def _read(name: str) -> bytes:

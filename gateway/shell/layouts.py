@@ -21,11 +21,15 @@ def lines(result: Sequence[str]) -> Lines:
     yield from result
 
 
+def _setting(key: str, value: object) -> str:
+    return config_line(key, "**********" if key == "cipassword" else str(value))
+
+
 def config(settings: Row) -> Lines:
     """List a guest's settings by name, then a container's raw LXC settings in their order."""
     for key in sorted(settings.keys() - {"digest", "lxc"}):
         if "lxc" not in settings or not key.startswith("lxc."):
-            yield config_line(key, str(settings[key]))
+            yield _setting(key, settings[key])
     for key, value in settings.get("lxc", ()):
         yield f"{key}: {value}"
 
@@ -35,9 +39,9 @@ def pending(rows: Rows) -> Lines:
         if row["key"] == "digest":
             continue
         if "value" in row:
-            yield f"{'del' if row.get('delete') else 'cur'} {config_line(row['key'], str(row['value']))}"
+            yield f"{'del' if row.get('delete') else 'cur'} {_setting(row['key'], row['value'])}"
         if "pending" in row:
-            yield f"new {config_line(row['key'], str(row['pending']))}"
+            yield f"new {_setting(row['key'], row['pending'])}"
 
 
 def fields(values: Row, indent: str = "") -> Lines:

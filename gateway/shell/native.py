@@ -21,9 +21,8 @@ def native_arguments(verb: Native, given: Parameters) -> list[str]:
         if (name := argument.removesuffix(REST)) in values and f"--{name}" not in options:
             value = values.pop(name)
             positional += value if isinstance(value, list) else [str(value)]
-    flags = [
-        f"--{name}" if value is True else f"--{name}={value}" for name, value in values.items() if value is not False
-    ]
+    pairs = ((name, one) for name, value in values.items() for one in (value if isinstance(value, list) else [value]))
+    flags = [f"--{name}" if value is True else f"--{name}={value}" for name, value in pairs if value is not False]
     return [*verb.command.split(), *flags, "--", *positional]
 
 

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 from gateway.errors import ApiError
 from gateway.operation import is_variable, variable
 from gateway.routes import OPERATIONS, ROUTER
+from gateway.schema import text
 from gateway.shell.verb import Parameters, Verb
 
 if TYPE_CHECKING:
@@ -31,12 +32,16 @@ def verb_for(name: str, path: str) -> Verb:
     if route is None:
         raise NoHandlerError(501, f"No '{name}' handler defined for '{path}'")
     operation = route.operation
+    # An option may repeat a value from the path.
+    repeated = {key: text(optional=True, choices=(value,)) for key, value in route.parameters.items()}
     return Verb(
         f"{operation.method} {operation.path}",
         is_formatted=True,
+        # Kvorum 0.2 printed JSON, and scripts pipe that into jq.
+        pipes_json=name != "ls",
         fixed=route.parameters,
         run=(lambda api, verb, given: list(_children(api, verb, given, path))) if name == "ls" else _call,
-        options={key: schema for key, schema in operation.parameters.items() if key == "wait"},
+        options=repeated | {key: schema for key, schema in operation.parameters.items() if key == "wait"},
     )
 
 

@@ -12,6 +12,7 @@ from gateway.shell.formats import is_text, pretty_json
 from gateway.shell.verb import Parameters, Verb
 from kvorum import __version__
 from kvorum.config.options.storage import DIRECTORIES, Content
+from kvorum.config.properties import parse_properties
 from kvorum.errors import InvalidInput, Unsupported
 from kvorum.ids import parse_volid
 
@@ -124,9 +125,19 @@ def members(api: "Api", verb: Verb, _given: Parameters) -> Any:
     return api.call(verb.route), api.call("GET /cluster/config/nodes")
 
 
-def first_link(given: Parameters) -> Parameters:
-    """Convert `--link0 [address=]IP` to Kvorum's `--address`."""
-    return {"address" if name == "link0" else name: value.removeprefix("address=") for name, value in given.items()}
+def links(given: Parameters) -> Parameters:
+    """Convert `--linkN [address=]IP` to Kvorum's `--address` and `--link`. Raises InvalidInput."""
+    result: Parameters = {name: value for name, value in given.items() if not name.startswith("link")}
+    for name in sorted(given.keys() - result.keys()):
+        number, link = name.removeprefix("link"), parse_properties(given[name], default_key="address", field=name)
+        if link.keys() != {"address"}:
+            command = f"kvorum cluster link set {number} --priority {link.get('priority', 'NUMBER')}"
+            raise InvalidInput(f"--{name} takes only an address", remedy=f"set the priority afterwards: {command}")
+        if number == "0":
+            result["address"] = link["address"]
+        else:
+            result.setdefault("link", []).append(f"{number}={link['address']}")
+    return result
 
 
 def ha_status(api: "Api", verb: Verb, given: Parameters) -> list[str]:

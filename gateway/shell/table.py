@@ -19,7 +19,7 @@ _VERBOSE = {"verbose": flag("Show details", optional=True)}
 _COMMAND = {"command": many(text(), "Program and arguments")}
 _KEEP_ENV = {"keep-env": flag("Must be 0", optional=True)}
 _TIMEOUT = {"timeout": integer("Seconds to wait", optional=True, minimum=0)}
-_LINK = {"link0": text("This node's address on the cluster network", optional=True)}
+_LINKS = {f"link{number}": text("This node's address on the cluster link", optional=True) for number in range(8)}
 _MOVE = {"sid": text("HA resource ID"), "node": text("Target node")}
 _INTERNAL = "Proxmox VE uses it internally"
 
@@ -209,9 +209,9 @@ _PVEUM_ALIASES = {
 _PVECM: Verbs = {
     "status": Verb("GET /cluster/status", "", layouts.cluster_status, run=steps.members),
     "nodes": Verb("GET /cluster/status", "", layouts.cluster_nodes, run=steps.members, summary="List the online nodes"),
-    "create": Native("cluster init", "clustername", "Create a cluster", {"clustername": text(), **_LINK}, steps.first_link),
+    "create": Native("cluster init", "clustername", "Create a cluster", {"clustername": text(), **_LINKS}, steps.links),
     "add": Native("cluster join", "hostname token", "Join a cluster, with a token from 'kvorum cluster token'",
-                  {"hostname": text(), "token": text(), **_LINK}, steps.first_link),
+                  {"hostname": text(), "token": text(), **_LINKS}, steps.links),
     "delnode": Native("cluster remove", "node", "Remove a node from the cluster", {"node": text()}),
     **missing("Raft always needs a majority; after losing it for good, use 'kvorum cluster recover'", "expected"),
     **missing("join a third host with 'kvorum cluster join --witness'", "qdevice"),

@@ -28,6 +28,8 @@ class Verb:
     _: KW_ONLY
     # Print the result in the format that `--output-format` selects.
     is_formatted: bool = False
+    # Without an output option, print lists and objects as JSON unless standard output is a terminal.
+    pipes_json: bool = False
     # Parameters that the user cannot set.
     fixed: Mapping[str, str] = field(default_factory=dict)
     # Replaces the single call, and returns the result.

@@ -107,6 +107,10 @@ def test_the_manual_explains_every_missing_verb():
         ("qm wait 100 -timeout 5", "vm pve-wait --timeout=5 -- 100"),
         ("ha-manager migrate vm:100 n2", "ha migrate -- vm:100 n2"),
         ("pvecm create home --link0 address=10.0.0.1", "cluster init --address=10.0.0.1 -- home"),
+        (
+            "pvecm add n1 - --link1 10.1.0.2 --link2 address=10.2.0.2",
+            "cluster join --link=1=10.1.0.2 --link=2=10.2.0.2 -- n1 -",
+        ),
         # Lines that only Kvorum 0.2 accepts.
         ("qm start --no-wait 100 -o json", "vm start 100 --no-wait --output json"),
         ("qm stop 100 -o json", "vm stop 100 --output json"),
@@ -142,6 +146,8 @@ def test_lines_that_run_a_kvorum_command(line, command, delegated):
         ("pveum passwd a@pve", 255, "standard input has no password"),
         ("pct exec 101 --keep-env 1 -- env", 255, "env NAME=VALUE"),
         ("pveam remove local:100/vm-100-disk-0.raw", 255, "not a container template"),
+        ("pvecm create home --link0 10.0.0.1,priority=15", 255, "kvorum cluster link set 0 --priority 15"),
+        ("pvesh get /nodes/n1/qemu/100/config --vmid 101", 255, "vmid: "),
         ("pvesh get /nothing", 1, "No 'get' handler defined for '/nothing'"),
         ("pvesh get /version --output-format xml", 255, "enumeration"),
     ],
@@ -252,3 +258,51 @@ async def test_guest_exec_waits_for_the_program_and_prints_its_status(agent):
     assert [(list(one.command), one.input) for one in agent.requests("ExecuteInGuest")] == [
         (["sh", "-c", "cat"], b"hi")
     ]
+
+
+async def test_pvesh_prints_json_into_a_pipe_unless_an_output_option_is_given(agent, monkeypatch):
+    assert json.loads((await agent.run("pvesh get /version")).stdout)["release"] == "9.2"
+    assert json.loads((await agent.run("pvesh get /pools")).stdout) == []
+    assert {"subdir": "users"} in json.loads((await agent.run("pvesh get /access")).stdout)
+    for options in ("--output-format text", "--noborder", "--noheader", "--human-readable 0"):
+        assert re.search(r"release\W+9\.2\W*\n", (await agent.run(f"pvesh get /version {options}")).stdout)
+        assert '"release"' not in (await agent.run(f"pvesh get /version {options}")).stdout
+    monkeypatch.setattr(engine, "is_terminal", lambda: True)
+    assert re.search(r"[│|] release +[│|] 9\.2 ", (await agent.run("pvesh get /version")).stdout)
+
+
+async def test_pvesh_prints_only_the_bare_task_id_into_a_pipe(agent):
+    done = task_pb2.Task(upid=UPID, state=task_pb2.TASK_STATE_OK, end_time={"seconds": 1})
+    agent.replies["StartGuest"] = guest_pb2.StartGuestResponse(task=UPID)
+    agent.replies["StreamTaskLog"] = [task_pb2.StreamTaskLogResponse(line=1, text="go", task=done)]
+    found = await agent.run("pvesh create /nodes/n1/qemu/100/status/start")
+    assert (found.exit_code, found.stdout, found.stderr) == (0, f"{UPID}\n", "go\n")
+
+
+@pytest.mark.parametrize(
+    ("line", "values"),
+    [
+        ("pvesh create /nodes/n1/qemu --node n1 --vmid 100", {"node": "n1", "vmid": 100}),
+        ("pvesh set /nodes/n1/qemu/100/config --agent", {"agent": "1"}),
+        ("vzdump 100 --stdout", {"stdout": "1"}),
+        ("qm set 100 --hotplug", {"hotplug": "1"}),
+        ("vzdump 100 --compress --storage nas", {"compress": "1"}),
+    ],
+)
+def test_bare_switches_and_repeated_path_values_are_accepted(line, values, monkeypatch):
+    calls = []
+    monkeypatch.setattr(engine, "_call", lambda _session, _verb, given: calls.append(given))
+    assert invoke(line).exit_code == 0
+    assert values.items() <= calls[0].items()
+
+
+async def test_guest_exec_refuses_more_input_than_the_agent_takes(agent):
+    found = await agent.run("qm guest exec 100 --pass-stdin 1 -- cat", stdin="x" * (2**16 + 1))
+    assert (found.exit_code, found.stderr) == (255, "standard input is larger than 64 KiB\n")
+
+
+def test_config_listings_hide_the_cloud_init_password():
+    """Root reads it from the agent, in plain text for Windows, and these listings get pasted into forums."""
+    assert list(layouts.config({"cipassword": "s3cret", "name": "a"})) == ["cipassword: **********", "name: a"]
+    rows = [{"key": "cipassword", "value": "s3cret", "pending": "other"}]
+    assert list(layouts.pending(rows)) == ["cur cipassword: **********", "new cipassword: **********"]
