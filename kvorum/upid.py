@@ -31,6 +31,7 @@ WORKER_TYPES = frozenset(
     {
         *(f"{prefix}{verb}" for prefix in ("qm", "vz") for verb in _GUEST_VERBS),
         *("qmigrate", "vzmigrate", "qmmove", "move_volume", "qmreset", "qmpause", "resize"),
+        *("vzmount", "vzumount"),
         *("vzdump", "imgcopy", "imgdel", "download", "prunebackups", "verifybackups", "restoretest", "restoreconfig"),
         *("hastart", "hastop", "hamigrate", "harelocate"),
         *("vncproxy", "vncshell", "vzconsole", "spiceproxy", "spiceshell"),

@@ -1,14 +1,16 @@
 """Removal of a stale lock from a guest's config."""
 
+from agent.storage import mounts
 from kvorum.errors import Locked
 from kvorum.ids import Vmid
 
+from . import container_mount
 from .context import OperationContext
 from .migration_lock import released
 
 
 async def unlock_guest(context: OperationContext, vmid: Vmid) -> None:
-    """Remove the guest's lock. Raises Locked if an operation is still running."""
+    """Remove the guest's lock. Raises Locked if an operation is still running, or the guest is mounted."""
     if vmid in context.backing_up:
         raise Locked(f"guest {vmid} is being backed up", remedy="cancel the backup with 'kvorum task cancel'")
     if (holder := context.queue.holder(vmid)) or context.is_migrating(vmid):
@@ -18,6 +20,8 @@ async def unlock_guest(context: OperationContext, vmid: Vmid) -> None:
         )
     async with context.queue.queue_slot(vmid, "unlock"):
         file = await context.own(vmid)
+        if file.config.get("lock") == container_mount.LOCK and mounts.is_mounted(container_mount.root_of(vmid)):
+            raise Locked(f"container {vmid} is mounted", remedy=f"run 'kvorum ct unmount {vmid}'")
         config = released(file.config).without("lock")
         for section in config.sections:
             # Otherwise recovery would later finish the rollback and discard what the guest has written since.

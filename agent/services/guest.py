@@ -17,6 +17,7 @@ from agent.access.authz.guest_changes import needs_of_erasing, needs_of_update
 from agent.access.authz.guest_options import Target
 from agent.access.caller import CallerKind, current_caller
 from agent.guests.cloudinit_drive import with_hashed_password
+from agent.guests.container_mount import mount_container, unmount_container
 from agent.guests.create import check_create, create_guest, plan_create
 from agent.guests.datacenter import load_defaults
 from agent.guests.defaults import assign_mac_addresses
@@ -341,6 +342,14 @@ class GuestService(GuestRpcService, guest_pb2_grpc.GuestServiceServicer):
     @guest_task
     async def ResumeGuest(self, request: pb.ResumeGuestRequest, context: Any, file: GuestFile) -> GuestTask:
         return self._plain_task(file, "resume", resume_guest)
+
+    @guest_task
+    async def MountContainer(self, request: pb.MountContainerRequest, context: Any, file: GuestFile) -> GuestTask:
+        return self._plain_task(file, "mount", mount_container)
+
+    @guest_task
+    async def UnmountContainer(self, request: pb.UnmountContainerRequest, context: Any, file: GuestFile) -> GuestTask:
+        return self._plain_task(file, "umount", unmount_container)
 
     @on_owner
     async def SendGuestKeys(

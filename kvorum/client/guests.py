@@ -157,6 +157,14 @@ class GuestApi:
         """Remove a stale config lock. Raises Locked while a task is working on the guest."""
         self._call(self._stub.UnlockGuest, pb.UnlockGuestRequest(name=guest_resource(vmid)))
 
+    def mount(self, vmid: int) -> str:
+        """Lock a stopped container, and mount its volumes on its node. Return the task's UPID."""
+        return str(self._call(self._stub.MountContainer, pb.MountContainerRequest(name=guest_resource(vmid))).task)
+
+    def unmount(self, vmid: int) -> str:
+        """Unmount a container's volumes and remove its lock. Return the task's UPID."""
+        return str(self._call(self._stub.UnmountContainer, pb.UnmountContainerRequest(name=guest_resource(vmid))).task)
+
     def update(
         self,
         vmid: int,

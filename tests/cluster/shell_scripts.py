@@ -80,6 +80,42 @@ is "$(pct config "$id" | grep -c '^lxc\.')" 7
 has "$(pct list | awk '{ print $1, $2, $NF }')" "^$id running app$"
 """
 
+MOUNT = r"""
+root=/var/lib/lxc/320/rootfs
+pct create 320 local:vztmpl/busybox.tar.gz --unprivileged --rootfs local:$size --mp0 local:0.02,mp=/data --mp1 /srv,mp=/host
+is "$(pct mount 320 | tail -n 1)" "mounted CT 320 in '$root'"
+echo one >$root/data/file
+has "$(pct list)" '^320 +stopped +mounted '
+fails 255 pct unlock 320
+fails 255 pct destroy 320
+fails 1 setpriv --reuid 65534 --regid 65534 --clear-groups test -e $root/bin
+(cd $root/data; fails 255 pct unmount 320)
+"""
+
+# After a restart of the agent.
+UNMOUNT = r"""
+root=/var/lib/lxc/320/rootfs
+is "$(cat $root/data/file)" one
+fails 255 pct start 320
+# A container's symlink must not put a volume over a directory of the host.
+mkdir -p /run/pve/victim
+ln -s /run/pve/victim $root/link
+ln -s / $root/top
+pct unmount 320
+pct set 320 --mp0 "$(pct config 320 | sed -n 's/^mp0: //p' | sed s,mp=/data,mp=/link,)"
+pct mount 320
+is "$(cat $root/run/pve/victim/file)$(ls /run/pve/victim)" one
+pct unmount 320
+# A failed mount leaves neither a lock nor a mount.
+pct set 320 --mp0 "$(pct config 320 | sed -n 's/^mp0: //p' | sed s,mp=/link,mp=/top,)"
+has "$(pct mount 320 2>&1)" 'mp0 leads to .*, where another volume is mounted'
+is "$(grep -c /lxc/320/ /proc/mounts)$(losetup -a | grep vm-320-)" 0
+pct set 320 --delete mp1 --mp0 "$(pct config 320 | sed -n 's/^mp0: //p' | sed s,mp=/top,mp=/data,)"
+pct start 320
+is "$(pct exec 320 cat /data/file)" one
+fails 255 pct mount 320
+"""
+
 GUEST_VERBS = r"""
 mkdir -p /var/lib/vz/template/iso
 qemu-img create -q -f qcow2 /var/lib/vz/template/iso/disk.img 8M

@@ -179,6 +179,17 @@ def test_the_commands_of_community_scripts_create_a_container(lab, client):
 
 
 @pytest.mark.soak
+@pytest.mark.parametrize("size", ["0.05", "0"], ids=["image", "subvolume"])
+def test_a_mounted_container_stays_locked_across_a_restart_of_the_agent(lab, client, size):
+    node = lab.node("n1")
+    run_script(node, f"size={size}" + shell_scripts.MOUNT)
+    node.restart("agent")
+    node.wait_ready(["agent"])
+    run_script(node, shell_scripts.UNMOUNT)
+    remove(client, 320)
+
+
+@pytest.mark.soak
 @pytest.mark.parametrize("script", ["GUEST_VERBS", "CLUSTER_VERBS"])
 def test_other_shell_commands(lab, script):
     run_script(lab.node("n1"), getattr(shell_scripts, script))

@@ -313,6 +313,8 @@ class LxcDriver:
         devices = {f"dev{n}": _device_number(f"dev{n}", value) for n, value in config.numbered("dev").items()}
         host = replace(self._host(), devices=devices, bridges=read_bridges(config.numbered("net").values()))
         write_atomically(path, lxc_config(guest, host, init=init).encode())
+        # An unprivileged container's root user must reach its mount points, but mounting on the host closes this.
+        path.parent.chmod(0o755)
         path.with_name(CONFIG_FILE).touch(0o600)
         path.with_name(CONFIG_FILE).write_text(config.render(), errors="replace")
         path.with_name(WARNINGS_FILE).unlink(missing_ok=True)

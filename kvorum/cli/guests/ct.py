@@ -11,10 +11,11 @@ from kvorum.cli.guests import ct_exec
 from kvorum.cli.guests.common import check_kind
 from kvorum.cli.guests.disk_verbs import add_disk_verbs
 from kvorum.cli.guests.guest_verbs import add_verbs
-from kvorum.cli.output import output_option
+from kvorum.cli.output import output_option, short
 from kvorum.cli.progress import finish
 from kvorum.cli.session import Session, dry_run_option
 from kvorum.cli.terminal import connect, console_options
+from kvorum.errors import Refused
 from kvorum.ids import parse_vmid
 
 
@@ -117,3 +118,44 @@ def enter(session: Session, vmid: int) -> None:
 
     check_kind(session, parse_vmid(vmid), "ct")
     connect(session, session.client.consoles.open_guest(vmid, pb.CONSOLE_KIND_SHELL), f"a shell in container {vmid}")
+
+
+@ct.command()
+@click.argument("vmid", type=int)
+@click.pass_obj
+def mount(session: Session, vmid: int) -> None:
+    """Mount a stopped container's volumes on this node, for repairs.
+
+    The container is locked until 'kvorum ct unmount'.
+
+    \b
+    Example:
+      kvorum ct mount 101
+    """
+    client = session.client
+    node = client.guests.get(vmid).node
+    # A script would go on to edit files in an empty directory.
+    if not any(one.local and one.name == node for one in client.cluster.nodes()):
+        raise Refused(f"guest {vmid} is on {short(node)}", remedy="run the command there")
+    _print_log(session, client.guests.mount(vmid))
+
+
+@ct.command()
+@click.argument("vmid", type=int)
+@click.pass_obj
+def unmount(session: Session, vmid: int) -> None:
+    """Unmount a container's volumes, and remove its lock.
+
+    \b
+    Example:
+      kvorum ct unmount 101
+    """
+    _print_log(session, session.client.guests.unmount(vmid))
+
+
+def _print_log(session: Session, upid: str) -> None:
+    """Print a task's log on standard output, where scripts look for the mount's path. Raises TaskFailed."""
+    for update in session.client.tasks.follow(upid):
+        if update.line and not update.text.startswith("TASK "):
+            click.echo(update.text)
+    session.client.tasks.wait(upid)

@@ -8,7 +8,7 @@ from agent.access.authz import filters
 from agent.access.authz.guest_changes import needs_of_creation
 from agent.access.authz.guest_options import Target, needs_of_volume
 from agent.access.authz.requirements import AllOf, PerRequest, Requirement, all_of, perm
-from agent.access.authz.rule import AUTHENTICATED, CHANGES_CLUSTER, service, users
+from agent.access.authz.rule import AUTHENTICATED, CHANGES_CLUSTER, ROOT, service, users
 from agent.access.authz.rules.migration import MIGRATE_GUEST
 from agent.guests.inventory import GuestKind
 from kvorum.ids import parse_guest_place, parse_vmid
@@ -55,6 +55,8 @@ RULES = service(
     UpdateGuest=users(PerRequest(_updated, f"for old and new values, {_SETTINGS}"), prune=filters.guest),
     DeleteGuest=users(perm(ask.guest, "VM.Allocate")),
     UnlockGuest=users(all_of(CHANGES_CLUSTER, perm(ask.guest, "VM.Config.Options"))),
+    MountContainer=ROOT,
+    UnmountContainer=ROOT,
     StartGuest=users(POWER),
     ShutdownGuest=users(POWER),
     StopGuest=users(POWER),

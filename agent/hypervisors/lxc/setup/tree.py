@@ -99,6 +99,11 @@ class RootTree:
                 os.symlink(target, temporary, dir_fd=parent)
                 os.chown(temporary, self.uid, self.gid, dir_fd=parent, follow_symlinks=False)
 
+    def make_directory(self, path: str) -> None:
+        """Create a directory and its parents, unless they exist."""
+        with self._parent(f"{path}/", create=True):
+            pass
+
     def remove(self, path: str) -> None:
         """Delete a file or symlink if it exists."""
         if not self._is_ignored(path):
