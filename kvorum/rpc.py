@@ -17,7 +17,7 @@ IDEMPOTENCY_KEY = "kvorum-idempotency-key"
 # The gRPC metadata key that lists a REST request's parameters without effect, for the log of its task.
 UNUSED_PARAMETERS_KEY = "kvorum-unused-parameters"
 # Name prefixes of read-only methods and their request messages.
-READING_VERBS = ("Get", "List", "Watch", "Stream", "Wait", "Plan", "Simulate", "Explain", "Verify", "Blame")
+READING_VERBS = ("Get", "List", "Watch", "Stream", "Wait", "Plan", "Simulate", "Explain", "Verify", "Blame", "Search")
 # Large enough to list all guests of a large cluster in one response.
 RESPONSE_MAX_BYTES = 64 * 1024 * 1024
 # Suggested retry delay for Busy and Locked errors.

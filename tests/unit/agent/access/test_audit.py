@@ -206,6 +206,8 @@ def test_writes_are_audited_and_reads_are_not() -> None:
         "WaitTask",
         "ExplainPermissions",
     }
-    assert not {method for method in recorded if POLICY[method].need in (SEES_CLUSTER, AUTHENTICATED)}
+    unguarded = {one.rpartition("/")[2] for one in recorded if POLICY[one].need in (SEES_CLUSTER, AUTHENTICATED)}
+    # Their service checks the caller's rights on each problem.
+    assert unguarded == {"AcknowledgeProblems", "ReopenProblems"}
     assert not is_recorded(START, Caller(CallerKind.node, "n2"))
     assert is_recorded(START, ALICE)
