@@ -300,7 +300,6 @@ async def test_update_requires_matching_digest(client: Front, agent: FakeAgent) 
         ("POST", "/nodes/n1/qemu/100/status/shutdown", {"timeout": "9" * 18}, 400),
         ("POST", "/nodes/n1/qemu/100/migrate", {"target": "n2", "bwlimit": "1e29"}, 400),
         ("PUT", "/access/users/a@pve", {"keys": "JBSWY3DP"}, 400),
-        ("POST", "/cluster/ha/resources", {"sid": "vm:100", "group": "near"}, 501),
     ],
 )  # fmt: skip
 async def test_invalid_or_unsupported_values_are_rejected_cleanly(

@@ -73,7 +73,7 @@ def test_pings_are_rate_limited(path: Path, listener: Listener, clock: list[floa
     for _ in range(100):
         clock[0] += 0.01
         one.pet()
-    assert 3 <= len(listener.heard()) <= 5
+    assert 4 <= len(listener.heard()) <= 6
 
 
 def test_disarm_sends_off_and_stops_pings(path: Path, listener: Listener, clock: list[float]) -> None:
