@@ -18,8 +18,11 @@ from agent.metrics.overview import ListedGuest, ListedStorage, float_column, int
 from agent.storage.manager import PATH as STORAGE_CFG
 from agent.storage.monitor import HEALTH_PREFIX, Health
 from agent.store.connection import READ_TIMEOUT_S
+from agent.store.ha_resources import IGNORED, HaResources
 from clusterfs.change_counter import NO_COUNTER, ChangeCounterReader
+from ha.config.resources import RESOURCES_CFG
 from ha.status import MANAGER_STATUS, parse_manager_status
+from kvorum.config import SectionConfig
 from kvorum.config.user_cfg import USER_CFG, UserConfig
 from kvorum.errors import ConfigError
 from kvorum.ids import node_resource, parse_node_resource
@@ -146,7 +149,16 @@ class OverviewService(overview_pb2_grpc.OverviewServiceServicer):
         except ConfigError:
             return {}
         nodes = {node_resource(name): str(state) for name, state in status.node_status.items()}
-        return nodes | {sid: str(service.state) for sid, service in status.service_status.items()}
+        services = {sid: str(service.state) for sid, service in status.service_status.items()}
+        return nodes | await self._ignored_resources() | services
+
+    async def _ignored_resources(self) -> dict[str, str]:
+        """Return the state of the ignored HA resources, which the manager's status leaves out."""
+        content = await self._read(RESOURCES_CFG)
+        if IGNORED.encode() not in content:
+            return {}
+        states = HaResources(SectionConfig.load(content, RESOURCES_CFG), version=0).states
+        return {sid: state for sid, state in states.items() if state == IGNORED}
 
     async def _pools(self) -> Mapping[int, str]:
         try:
