@@ -154,9 +154,7 @@ def test_vm_options_and_cloud_init(ui, vm, lab):
     snippet = lab.node("n1").layout.disk / "var/lib/vz/snippets/u.yaml"
     snippet.parent.mkdir(exist_ok=True)
     snippet.write_text("#cloud-config\n")
-    forms.edit(
-        "Custom snippets", {"Custom snippets": "user=local:snippets/u.yaml"}, cicustom="user=local:snippets/u.yaml"
-    )
+    forms.edit("Custom snippets", {"User data": "local:snippets/u.yaml"}, cicustom="user=local:snippets/u.yaml")
     snippet.unlink()
 
 

@@ -39,6 +39,7 @@ def test_failover_and_maintenance_are_predicted_and_shown_live(ui, client, lab):
     ui.click("Start maintenance")
     ui.submit()
     expect(ui.main).to_contain_text("is in maintenance mode")
+    expect(ui.header).to_contain_text("Maintenance")
     expect(ui.main).to_contain_text("Plan")
     expect(ui.row("120 critical")).to_have_count(0)
     ui.go("datacenter/ha")

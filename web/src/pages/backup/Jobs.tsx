@@ -10,6 +10,7 @@ import {
   nodeOptions,
   runRequest,
   toast,
+  updateParams,
   type Values,
 } from "@/ui";
 import { Coverage } from "./Coverage";
@@ -49,6 +50,10 @@ async function load({ id }: Job): Promise<Values> {
   return values;
 }
 
+/** Also clear the selectors that the form has hidden, which would otherwise still select guests. */
+const toUpdate = (values: Values, initial: Values) =>
+  updateParams({ vmid: "", pool: "", exclude: "", ...values }, initial);
+
 async function runNow(job: Job) {
   const [values, { backup }] = await Promise.all([load(job), loadOptions()]);
   const options = Object.fromEntries(backup.flatMap(({ name }) => (selectsGuests(name) ? [] : [[name, values[name]]])));
@@ -73,6 +78,7 @@ export default function Jobs() {
         disabled={disabled}
         fields={(job) => (options ? fields(options, job) : [])}
         load={load}
+        toUpdate={toUpdate}
         removal={({ id }) => `${id} no longer runs. Its backups stay.`}
         actions={(job) => [
           { label: "Run now", disabled: disabled || job.problem, run: () => runNow(job) },

@@ -1,4 +1,5 @@
 /** The dialog that restores a backup to a new guest or over an existing one. */
+import { signal } from "@preact/signals";
 import { type Guest, get, post, type Row, type Storage, url, useQuery } from "@/api";
 import { dateTime } from "@/lib/format";
 import { can, guestLabel, onlineNodes } from "@/state";
@@ -14,7 +15,7 @@ import {
   volumeLabel,
 } from "@/ui";
 import { BANDWIDTH, CORES, defaultPool, guestById, MEMORY, POOL, toKib, VMID } from "../guest/fields";
-import { confirmId, diskNames, Losses, loadLosses } from "../guest/losses";
+import { confirmId, diskNames, Losses, loadLosses, protection } from "../guest/losses";
 import { withRules } from "../guest/rules";
 
 type Backup = Row<"/nodes/{node}/storage/{storage}/content">;
@@ -37,8 +38,15 @@ function obstacle(target: Guest, type: GuestType, storage: Storage): string | fa
   return target.status === "running" && `${name} is running. Stop it first, or choose another ID.`;
 }
 
+/** Why a target is protected, by its ID. Only its config says so, which `Overwrite` loads. */
+const protections = signal<Record<number, string | false>>({});
+
 function Overwrite({ target }: { target: Guest }) {
-  const query = useQuery(target.id, () => loadLosses(target));
+  const query = useQuery(target.id, async () => {
+    const losses = await loadLosses(target);
+    protections.value = { ...protections.value, [target.vmid]: protection(losses.config) };
+    return losses;
+  });
   return (
     <Notice tone="warning">
       <strong>This overwrites {guestLabel(target)}.</strong>
@@ -134,7 +142,7 @@ export async function restore(storage: Storage, backup: Backup, vmid?: number) {
     blocked: (values) => {
       const target = targetOf(values);
       // The restore itself creates and locks the guest, but the reason is not shown while it runs.
-      return target && obstacle(target, type, storage);
+      return target && (obstacle(target, type, storage) || protections.value[target.vmid]);
     },
     request: ({ node, confirm, bwlimit, ...values }) => {
       const target = targetOf(values);

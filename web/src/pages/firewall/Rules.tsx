@@ -100,12 +100,14 @@ export function Rules({ target, group }: { target: Target; group?: string }) {
     });
 
   function actions(rule: Rule): Action[] {
+    // A rule that becomes a group loses the fields that the form then hides.
+    const cleared = Object.fromEntries(fields.map(({ name }) => [name, ""]));
     const edit = () =>
       openForm({
         title: `Edit rule ${rule.pos}`,
         initial: rule,
         fields,
-        request: (values, initial) => change(rule, updateParams(values, initial)),
+        request: (values, initial) => change(rule, updateParams({ ...cleared, ...values }, initial)),
       });
     const remove = () =>
       confirmAction(
@@ -208,7 +210,7 @@ export function Rules({ target, group }: { target: Target; group?: string }) {
           { title: "Source", value: "source", secondary: true },
           { title: "Destination", value: "dest", secondary: true },
           { title: "Interface", value: "iface", secondary: true },
-          { title: "Comment", value: "comment", secondary: true },
+          { title: "Comment", value: "comment", secondary: true, wrap: true },
         ]}
       />
     </div>

@@ -1,6 +1,7 @@
 import { type Guest, get, put } from "@/api";
+import { capitalize } from "@/lib/format";
 import { guestLabel, guestPath } from "@/state";
-import { Button, type Field, openForm, runRequest, showDialog, toast, updateParams } from "@/ui";
+import { Button, type Field, openForm, runRequest, showDialog, toast, updateParams, volumeOptions } from "@/ui";
 import { blocked, type Config, configPath, loadConfig } from "./config";
 import { DEVICES, deviceOf } from "./devices";
 import { addCloudInitDrive } from "./disks";
@@ -55,10 +56,16 @@ function settings(guest: Guest, config: Config): Setting[] {
       fields: propertiesOf(key.replace("net", "ipconfig"), ADDRESSES),
     })),
     single({ name: "ciupgrade", label: "Upgrade packages", type: "checkbox", default: 1 }, PRIVILEGE),
-    single(
-      { name: "cicustom", label: "Custom snippets", hint: "For example user=local:snippets/user.yaml" },
-      PRIVILEGE,
-    ),
+    {
+      label: "Custom snippets",
+      privilege: PRIVILEGE,
+      fields: ["user", "network", "vendor", "meta"].map((part) => ({
+        name: `cicustom.${part}`,
+        label: `${capitalize(part)} data`,
+        placeholder: "Default",
+        options: () => volumeOptions(guest.node, "snippets"),
+      })),
+    },
   ];
 }
 

@@ -5,7 +5,7 @@ import { shellCommand } from "@/lib/cli";
 import { can, guestLabel, guestPath, link, needs, nodeOffline, onlineNodes } from "@/state";
 import { taskTitle } from "@/state/tasks";
 import { Button, Copyable, confirmAction, FixLink, Notice, showTask } from "@/ui";
-import { isHibernated, lockingTask, unlockAction } from "./actions";
+import { isHaManaged, isHibernated, lockingTask, unlockAction } from "./actions";
 
 // Most locks last a moment, and the task list may lag behind them.
 const LOCK_NOTICE_MS = 2000;
@@ -39,13 +39,13 @@ function Offline({ guest }: { guest: Guest }) {
   return (
     <Notice tone="warning">
       <strong>Node {guest.node} is offline</strong>, so this guest's state is unknown and it cannot be changed.{" "}
-      {guest.hastate && (
+      {isHaManaged(guest) && (
         <>
           HA recovers it on another node if it can.{" "}
           {can("/", "Sys.Audit") && <FixLink href={link("datacenter", "ha")} label="Open High availability" />}
         </>
       )}
-      {!guest.hastate && <RecoverySteps guest={guest} />}
+      {!isHaManaged(guest) && <RecoverySteps guest={guest} />}
     </Notice>
   );
 }

@@ -100,7 +100,7 @@ function deviceSetting(guest: Guest, config: Config, key: string, device: Device
     edit:
       device === DEVICES.unused ? { label: "Attach", run: () => attachDisk(guest, String(config[key])) } : undefined,
     actions: isDisk(key, config[key])
-      ? diskActions(guest, key, config[key])
+      ? diskActions(guest, key, config)
       : [{ label: "Remove", danger: true, run: () => withDevice(guest, key, remove) }],
   };
 }

@@ -37,7 +37,7 @@ const COMMON: Setting[] = [
 ];
 
 /** "0" disables hotplug and excludes the device classes. The choice that was ticked last wins. */
-const exclusiveHotplug = (list: string) => (/(^|,)0$|^$/.test(list) ? "0" : list.replace(/^[01],/, ""));
+const exclusiveHotplug = (list: string) => (/(^|,)0$|^$/.test(list) ? "0" : list.replace(/^0,/, ""));
 
 function vmSettings(config: Config): Setting[] {
   const bootable = Object.keys(config).filter((key) => DRIVE_KEY.test(key) || /^(net|hostpci|usb)\d/.test(key));

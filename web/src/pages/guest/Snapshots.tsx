@@ -1,5 +1,5 @@
 import { Camera, CornerDownRight, MapPin } from "lucide-preact";
-import { del, type Guest, get, post, put, url, useApi } from "@/api";
+import { del, type Guest, get, post, put, type Result, url, useApi } from "@/api";
 import { dateTime } from "@/lib/format";
 import { guestLabel, guestPath } from "@/state";
 import { type Action, Badge, Button, confirmAction, type Field, openForm, showDialog, Table } from "@/ui";
@@ -34,10 +34,14 @@ function asTree(snapshots: Snapshot[]): TreeEntry[] {
   return sorted.filter(({ parent }) => !names.has(parent)).flatMap((root) => visit(root, 0));
 }
 
-export function takeSnapshot(guest: Guest) {
+export async function takeSnapshot(guest: Guest) {
+  type Support = Result<"/nodes/{node}/qemu/{vmid}/feature">;
+  // Without an answer, the request itself reports any problem.
+  const support = await get<Support>(`${guestPath(guest)}/feature`, { feature: "snapshot" }).catch(() => undefined);
   return openForm({
     title: `Snapshot ${guestLabel(guest)}`,
     submitLabel: "Take snapshot",
+    blocked: () => support?.reason,
     fields: [
       { name: "snapname", label: "Name", required: true, wide: true, hint: NAME_RULE, validate: nameError },
       DESCRIPTION,

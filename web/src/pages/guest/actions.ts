@@ -37,6 +37,9 @@ const CONSOLE_TASK = /proxy$|console$/;
 
 export const isHibernated = (guest: Guest) => guest.lock === "suspended";
 
+/** HA leaves an ignored resource alone, although the resource exists. */
+export const isHaManaged = ({ hastate }: Guest) => Boolean(hastate) && hastate !== "ignored";
+
 function lockReason(guest: Guest): string | undefined {
   if (isHibernated(guest)) return "The VM is hibernated";
   if (guest.lock === "broken") return "The guest's configuration is invalid";
@@ -89,7 +92,14 @@ export function powerActions(guest: Guest, paused = Boolean(guest.paused)): Acti
   if (paused) return [{ ...start, label: "Resume", run: () => runRequest(request("resume")) }, stop];
   const vmOnly = [
     confirmed(
-      { label: "Hibernate", icon: Moon, disabled: disabled ?? refusal(guest, "VM.Config.Disk") },
+      {
+        label: "Hibernate",
+        icon: Moon,
+        disabled:
+          disabled ??
+          refusal(guest, "VM.Config.Disk") ??
+          (isHaManaged(guest) && "A VM that HA manages cannot be hibernated"),
+      },
       "suspend",
       "The memory is saved to disk and the VM stops. The next start resumes it.",
       { todisk: 1 },
@@ -100,7 +110,7 @@ export function powerActions(guest: Guest, paused = Boolean(guest.paused)): Acti
       "The VM restarts immediately. Data that it has not written to disk is lost.",
     ),
   ];
-  const haContainer = !isVm && guest.hastate && "A container that HA manages cannot be paused";
+  const haContainer = !isVm && isHaManaged(guest) && "A container that HA manages cannot be paused";
   return [
     confirmed(
       { label: "Shut down", icon: Power, disabled: offline ?? lockReason(guest) },
@@ -219,7 +229,7 @@ export function guestActions(guest: Guest, paused = Boolean(guest.paused)): Acti
     isReal && {
       label: "Convert to template",
       icon: FileBox,
-      disabled: whileStopped || (guest.hastate && "Remove the guest from HA first"),
+      disabled: whileStopped || (isHaManaged(guest) && "Remove the guest from HA first"),
       run: async () => (await lifecycle()).convertToTemplate(guest),
     },
     {

@@ -25,6 +25,7 @@ const DEFAULT_KEYS: Record<string, string> = {
   vga: "type",
   machine: "type",
   hostpci: "host",
+  usb: "host",
   rng: "source",
   dev: "path",
   watchdog: "model",
@@ -75,9 +76,12 @@ export function parseOption(key: string, text: unknown): Record<string, string> 
 function formatOption(key: string, properties: Values): string {
   const { model, macaddr, ...others } = properties;
   if (stem(key) === "net" && model) return formatProperties({ "": macaddr ? `${model}=${macaddr}` : model, ...others });
-  // An order replaces the letters of the old format. Other tools expect `startup` to name its order.
+  // An order replaces the letters of the old format. Other tools expect `order=` and a USB device's `host=`.
   if (key === "boot") return formatProperties({ order: properties.order });
-  return formatProperties(properties, key === "startup" ? "" : (DEFAULT_KEYS[stem(key)] ?? "file"));
+  return formatProperties(
+    properties,
+    ["startup", "usb"].includes(stem(key)) ? "" : (DEFAULT_KEYS[stem(key)] ?? "file"),
+  );
 }
 
 /** Return the devices that a VM tries to boot from, also for the old format with letters, such as `cdn`. */
@@ -96,7 +100,8 @@ export function bootOrder(config: Config): string[] {
 }
 
 function expand(config: Config, fields: Field[]): Values {
-  const values: Values = { ...config };
+  // A hotplug value of 1 means the default list.
+  const values: Values = { ...config, hotplug: String(config.hotplug) === "1" ? undefined : config.hotplug };
   for (const { name } of fields) {
     const [key, property] = name.split(".");
     if (property) values[name] = key === "boot" ? bootOrder(config).join(";") : parseOption(key, config[key])[property];
@@ -116,12 +121,30 @@ export function collapse(values: Values, config: Values = {}): Values {
   return options;
 }
 
-export const withErrorKeys = (fields: Field[]) => fields.map((field) => ({ errorKey: optionOf(field), ...field }));
+/** Refuse a comma, which would end the property and start another. */
+export const commaError = (value: unknown) => String(value).includes(",") && "This cannot contain a comma.";
+
+export const withErrorKeys = (fields: Field[]): Field[] =>
+  fields.map((field) => ({
+    errorKey: optionOf(field),
+    ...field,
+    validate: (value, values) => field.validate?.(value, values) || (field.name.includes(".") && commaError(value)),
+  }));
+
+/** Let a select stay empty if the stored option lacks its property. A required one would preselect its first choice. */
+function keepingUnset(field: Field): Field {
+  const [key, property] = field.name.split(".");
+  if (!property || !field.required || !field.options || field.type) return field;
+  return {
+    ...field,
+    override: (values) => (parseOption(key, values[key])[property] ? {} : { required: false, placeholder: "Not set" }),
+  };
+}
 
 export function editConfig(guest: Guest, title: string, fields: Field[]) {
   return openForm({
     title: `${title}: ${guestLabel(guest)}`,
-    fields: withErrorKeys(fields),
+    fields: withErrorKeys(fields).map(keepingUnset),
     load: async () => expand(await loadConfig(guest), fields),
     request: (values, initial) =>
       put(configPath(guest), updateParams(collapse(changedValues(values, initial), initial), initial)),

@@ -4,13 +4,19 @@ import { bytes } from "@/lib/format";
 import { guestLabel, guestPath, guests } from "@/state";
 import { type Action, confirmAction, type Field, Notice, openForm, type Values, volumeLabel } from "@/ui";
 import { numberError } from "@/ui/validation";
-import { type Config, configPath, freeKey, loadConfig, parseOption, stem, withDevice } from "./config";
+import { type Config, commaError, configPath, freeKey, loadConfig, parseOption, stem, withDevice } from "./config";
 import { sizeBytes } from "./describe";
 import { formatField, importField, newDisk, newDiskFields } from "./diskFields";
 import { BANDWIDTH, DISK_BUS, DISK_SIZE, guestById, storageField, toKib } from "./fields";
-import { diskName, Losses } from "./losses";
+import { diskName, Losses, protection } from "./losses";
 
-const MOUNT_PATH: Field = { name: "mp", label: "Path in the container", required: true, placeholder: "/srv/data" };
+const MOUNT_PATH: Field = {
+  name: "mp",
+  label: "Path in the container",
+  required: true,
+  placeholder: "/srv/data",
+  validate: commaError,
+};
 
 const storageOf = (guest: Guest) => storageField(guest.type === "qemu" ? "images" : "rootdir", guest.node);
 const placeField = (guest: Guest) => (guest.type === "qemu" ? DISK_BUS : MOUNT_PATH);
@@ -106,7 +112,7 @@ function move(guest: Guest, key: string, config: Config) {
     submitLabel: "Move",
     fields: [
       { ...storageOf(guest), placeholder: "Choose a storage" },
-      ...(guest.type === "qemu" && !key.startsWith("tpm") ? [formatField()] : []),
+      ...(guest.type === "qemu" && !/^(efi|tpm)/.test(key) ? [formatField()] : []),
       BANDWIDTH,
       {
         name: "delete",
@@ -163,14 +169,16 @@ function reassign(guest: Guest, key: string, config: Config) {
   });
 }
 
-export function diskActions(guest: Guest, key: string, value: unknown): Action[] {
-  const action = (label: string, open: typeof resize): Action => ({
+export function diskActions(guest: Guest, key: string, shown: Config): Action[] {
+  const action = (label: string, open: typeof resize, disabled?: string | false): Action => ({
     label,
+    disabled,
     run: () => withDevice(guest, key, (config) => open(guest, key, config)),
   });
   const remove = (verb: string, consequence: string): Action => ({
     label: verb,
     danger: true,
+    disabled: protection(shown),
     run: () =>
       withDevice(guest, key, (config) =>
         confirmAction(
@@ -186,10 +194,12 @@ export function diskActions(guest: Guest, key: string, value: unknown): Action[]
       remove("Delete", "This deletes the volume and all data on it, permanently unless its storage has a trash:"),
     ];
   const detach = remove("Detach", "The guest loses access to this disk. The data is kept:");
-  if (parseOption(key, value).file?.startsWith("/")) return key === "rootfs" ? [] : [detach];
+  if (parseOption(key, shown[key]).file?.startsWith("/")) return key === "rootfs" ? [] : [detach];
+  const inUse = guest.status !== "stopped" && "Stop the guest first";
+  const isFirmware = /^(efi|tpm)/.test(key);
   return [
-    ...(/^(efi|tpm)/.test(key) ? [] : [action("Resize", resize)]),
-    action("Move to another storage", move),
-    ...(key === "rootfs" ? [] : [action("Reassign to another guest", reassign), detach]),
+    ...(isFirmware ? [] : [action("Resize", resize)]),
+    action("Move to another storage", move, (isFirmware || guest.type === "lxc") && inUse),
+    ...(key === "rootfs" ? [] : [action("Reassign to another guest", reassign, protection(shown) || inUse), detach]),
   ];
 }

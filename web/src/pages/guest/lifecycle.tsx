@@ -4,7 +4,7 @@ import { guestLabel, guestPath, link, navigate } from "@/state";
 import { confirmAction, labelled, openForm, placementOptions } from "@/ui";
 import { formatField } from "./diskFields";
 import { defaultPool, NEW_VMID, POOL, storageField } from "./fields";
-import { confirmId, diskNames, Losses, loadLosses, snapshotNames } from "./losses";
+import { confirmId, diskNames, Losses, loadLosses, protection, snapshotNames } from "./losses";
 import { withRules } from "./rules";
 
 export { enableHa } from "@/pages/ha/enableHa";
@@ -73,8 +73,7 @@ export async function destroy(guest: Guest) {
         This deletes the following, permanently unless the storage has a trash:
       </Losses>
     ),
-    blocked: () =>
-      Boolean(Number(config.protection)) && "The guest is protected. Switch off Protection on its Options page first.",
+    blocked: () => protection(config),
     fields: [
       confirmId(() => guest.vmid),
       { name: "purge", label: "Also remove it from HA and from jobs", type: "checkbox", default: 1 },

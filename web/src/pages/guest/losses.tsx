@@ -3,7 +3,7 @@ import type { ComponentChildren } from "preact";
 import type { Guest } from "@/api";
 import { bytes, compareText } from "@/lib/format";
 import { guestPath } from "@/state";
-import { type Field, listOptions, type Values, volumeLabel } from "@/ui";
+import { type Field, isChecked, listOptions, type Values, volumeLabel } from "@/ui";
 import { type Config, isDisk, loadConfig, parseOption } from "./config";
 import { optionLabel, sizeBytes } from "./describe";
 
@@ -22,6 +22,10 @@ export function diskNames(config: Config, { attachedOnly = false } = {}): string
     .sort(compareText)
     .map((key) => diskName(key, config[key]));
 }
+
+/** Return the reason why the server refuses to remove the guest or its disks. */
+export const protection = (config: Config) =>
+  isChecked(config.protection) && "The guest is protected. Switch off Protection on its Options page first.";
 
 export async function snapshotNames(guest: Guest): Promise<string[]> {
   const names = await listOptions(`${guestPath(guest)}/snapshot`, "name")();

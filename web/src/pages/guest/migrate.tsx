@@ -3,17 +3,18 @@ import { useEffect } from "preact/hooks";
 import { type ApiRequest, type Guest, get, post, type Result, useApi } from "@/api";
 import { guestLabel, guestPath, guests, onlineNodes } from "@/state";
 import { Notice, openForm, storageOptions, type Values } from "@/ui";
+import { BANDWIDTH, toKib } from "./fields";
 import { Obstacles } from "./Obstacles";
 
 type Preflight = Result<"/nodes/{node}/qemu/{vmid}/migrate">;
 
-export function migrationRequest(guest: Guest, { storage, ...values }: Values): ApiRequest {
+export function migrationRequest(guest: Guest, { storage, bwlimit, ...values }: Values): ApiRequest {
   const running = guest.status === "running" || undefined;
   const mode =
     guest.type === "qemu"
       ? { online: running, "with-local-disks": running, targetstorage: storage }
       : { restart: running, "target-storage": storage };
-  return post(`${guestPath(guest)}/migrate`, { ...values, ...mode });
+  return post(`${guestPath(guest)}/migrate`, { ...values, ...mode, bwlimit: toKib(bwlimit) });
 }
 
 function modeText(guest: Guest): string {
@@ -81,7 +82,7 @@ export async function migrate(opened: Guest) {
         advanced: opened.type === "qemu" && !localDisks(latest.value).length,
         options: ({ target }) => storageOptions(target, opened.type === "qemu" ? "images" : "rootdir"),
       },
-      { name: "bwlimit", label: "Bandwidth limit (KiB/s)", type: "number", min: 0, advanced: true },
+      BANDWIDTH,
     ],
     preview: ({ target }) => <Check guest={guest()} target={target} latest={latest} />,
     request: (values) => migrationRequest(guest(), values),

@@ -18,8 +18,9 @@ function withRule(field: Field, definitions: Definition[]): Field {
   return {
     min: minimum,
     max: maximum,
-    validate: format && hint ? (value) => !format.test(String(value)) && `Use ${hint}.` : undefined,
     ...field,
+    validate: (value, values) =>
+      field.validate?.(value, values) || (format && hint && !format.test(String(value)) && `Use ${hint}.`),
   };
 }
 

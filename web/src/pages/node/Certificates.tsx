@@ -135,6 +135,8 @@ function Acme({ path }: { path: string }) {
       "Revoke",
     );
   const disabled = needsRoot();
+  const accounts = useApi<Result<"/cluster/acme/account">>(ACCOUNTS);
+  const noAccount = !domains && accounts.data?.length === 0 && "Register an account first";
   const deactivate = (name: string) =>
     confirmAction(
       `Deactivate ${name}`,
@@ -148,7 +150,7 @@ function Acme({ path }: { path: string }) {
         title="Automatic certificates (ACME)"
         toolbar={
           <>
-            <Button label="Edit domains" run={() => editDomains(path)} />
+            <Button label="Edit domains" disabled={noAccount} run={() => editDomains(path)} />
             {domains && <Button label="Revoke certificate" run={revoke} />}
             <Button label="Order certificate" disabled={!domains && "Add a domain first"} run={order} />
           </>
@@ -160,7 +162,7 @@ function Acme({ path }: { path: string }) {
       </Card>
       <Table
         title="ACME accounts"
-        query={useApi<Result<"/cluster/acme/account">>(ACCOUNTS)}
+        query={accounts}
         empty="No account is registered."
         columns={[{ title: "Name", value: "name" }]}
         toolbar={<Button label="Register account" icon={Plus} disabled={disabled} run={chooseDirectory} />}
