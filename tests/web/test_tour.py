@@ -6,10 +6,13 @@ import pytest
 from web_guests import create_container, create_vm
 from web_ui import DESKTOP, PHONE
 
-pytestmark = pytest.mark.soak
+pytestmark = [pytest.mark.soak, pytest.mark.timeout(900)]
 
 OUTPUT = Path(__file__).parents[2] / "build/tour"
 NOTES = "## Public website\nRestart with `systemctl restart nginx`.\n\n- Owner: **web team**\n- Updated on Tuesdays"
+LONG_NAME = "prod-postgresql-primary-frankfurt-01.databases.internal.example.org"
+FOREIGN = "Основная база данных, 東京データセンターの本番環境, قاعدة البيانات, Größe der Δεδομένα"
+ROLES = ["web", "mail", "ci-runner", "prod-postgresql-replica-frankfurt", "k8s-worker", "cache", "monitoring"]
 # Each theme and each width gets one accessibility check.
 VIEWS = [(DESKTOP, "light", True), (DESKTOP, "dark", False), (PHONE, "dark", True), (PHONE, "light", False)]
 
@@ -33,6 +36,42 @@ def example_guests(client, api, lab):
     api.pools.put(poolid="website", vms="200,202")
     client.tasks.wait(api.nodes("n1").qemu(200).snapshot.post(snapname="installed", description="Base system"))
     api.nodes("n1").qemu(200).config.put(cores=2)
+    add_long_names(client, api)
+    add_idle_guests(lab, 194)
+
+
+def add_long_names(client, api):
+    """Put long or non-Latin text in each kind of list, and give the overview a problem to show."""
+    tags = "prod;database;customer-contract-2027;needs-review"
+    nic = "virtio,bridge=vmbr0,firewall=1,mtu=1400"
+    create_vm(client, 205, name=LONG_NAME, tags=tags, description=f"# {FOREIGN}\n{FOREIGN}", net0=nic, start=True)
+    vm = api.nodes("n1").qemu(205)
+    client.tasks.wait(vm.snapshot.post(snapname="before-the-upgrade-to-postgresql-17", description=FOREIGN))
+    client.tasks.wait(client.backups.create({"vmid": "205", "storage": "shared", "notes-template": FOREIGN}))
+    client.tasks.wait(client.guests.suspend(205))
+    job = {"schedule": "yearly", "storage": "shared", "vmid": "200,205", "comment": FOREIGN}
+    api.cluster.backup.post(id="backup-3f2a9c1e-production-databases", **job)
+    for firewall in (vm.firewall, api.cluster.firewall):
+        source = "2001:db8:1234:5678:9abc:def0::/96"
+        firewall.rules.post(type="in", action="ACCEPT", macro="PostgreSQL", source=source, comment=FOREIGN, enable=1)
+    user = "aleksandra.konstantinopolskaya-wolfeschlegel@pve"
+    api.access.groups.post(groupid="database-administrators-emea", comment=FOREIGN)
+    api.access.users.post(userid=user, firstname="Александра", lastname="山田", comment=FOREIGN)
+    api.access.users(user).token("terraform-production-pipeline").post(comment=FOREIGN)
+    api.access.acl.put(path="/vms/205", roles="PVEVMAdmin", users=user)
+    api.pools.post(poolid="customer-databases-frankfurt-production", comment=FOREIGN)
+    api.cluster.ha.resources.post(sid="vm:202", comment=FOREIGN)
+
+
+def add_idle_guests(lab, count):
+    """Write the config files directly, which is much faster than a task for each guest."""
+    script = 'while read -r path name; do printf "name: %s\\nmemory: 64\\n" "$name" >"/etc/kvorum/$path"; done'
+    lines = [
+        f"nodes/{lab.nodes[index % len(lab.nodes)].name}/qemu-server/{1000 + index}.conf "
+        f"{ROLES[index % len(ROLES)]}-{index // len(ROLES) + 1:02}\n"
+        for index in range(count)
+    ]
+    lab.node("n1").run(["sh", "-c", script], stdin="".join(lines))
 
 
 def capture(ui, name):
@@ -49,7 +88,7 @@ def capture(ui, name):
 
 
 @pytest.mark.parametrize(
-    "scope", ["datacenter", "guest/200", "node/n1", "storage/n1/shared", "account", "pool/website", "guest/201"]
+    "scope", ["datacenter", "guest/205", "node/n1", "storage/n1/shared", "account", "pool/website", "guest/201"]
 )
 def test_pages(ui, scope):
     ui.go(scope)
@@ -67,7 +106,14 @@ def test_login_and_dialogs(new_ui, admin):
     ui.page.goto("/")
     problems = capture(ui, "login")
     ui.log_in(admin.user, admin.password)
-    ui.page.locator(".task-panel > button").click()
+    ui.go("guest/200/summary")
+    problems += capture(ui, "guest-200-summary")
+    ui.go("datacenter/guests")
+    ui.main.get_by_label("Filter").fill("prod")
+    problems += capture(ui, "guests-filtered")
+    ui.go("guest/200/cloud-init")
+    problems += capture(ui, "guest-200-cloud-init")
+    ui.page.locator(".task-panel button[aria-expanded]").click()
     ui.go("guest/200/hardware")
     problems += capture(ui, "task-panel")
     ui.menu("Create", "Virtual machine")

@@ -1,6 +1,7 @@
 import { computed, signal } from "@preact/signals";
 import { ChevronRight, Lock } from "lucide-preact";
 import { useEffect, useRef, useState } from "preact/hooks";
+import { splitList } from "@/lib/format";
 import { link, navigate, route } from "@/state";
 import { preference } from "@/state/preferences";
 import { classes, Name, openContextMenu, ResourceIcon, Segmented, Tags } from "@/ui";
@@ -101,7 +102,7 @@ export function Tree({ onNavigate }: { onNavigate: () => void }) {
         tabIndex={-1}
         href={target(row)}
         class={classes(index === cursor && "cursor", row.resource?.status === "stopped" && "dimmed")}
-        aria-label={row.label}
+        aria-label={[row.label, ...splitList(row.resource?.tags)].join(" ")}
         aria-level={row.level}
         aria-expanded={row.expanded}
         aria-selected={isSelected(row)}

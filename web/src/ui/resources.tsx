@@ -1,5 +1,7 @@
 /** Icons, links and tags for nodes, guests and storages. */
+
 import { Box, Database, FileBox, type LucideIcon, Monitor, Server } from "lucide-preact";
+import { Fragment } from "preact";
 import type { Resource } from "@/api";
 import { splitList } from "@/lib/format";
 import { resourceLink, resourceName } from "@/state";
@@ -37,11 +39,14 @@ function hue(text: string): number {
 
 export function Tags({ tags }: { tags?: string }) {
   return (
-    <span class="tags">
+    <span class="tags" title={splitList(tags).join(", ")}>
       {splitList(tags).map((tag) => (
-        <span key={tag} class="tag" style={{ "--hue": hue(tag) }}>
-          {tag}
-        </span>
+        <Fragment key={tag}>
+          {" "}
+          <span class="tag" style={{ "--hue": hue(tag) }}>
+            {tag}
+          </span>
+        </Fragment>
       ))}
     </span>
   );

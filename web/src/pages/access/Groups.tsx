@@ -14,7 +14,7 @@ export default function Groups() {
       columns={[
         { title: "Name", value: "groupid" },
         { title: "Members", value: (group) => splitList(group.users).join(", "), wrap: true },
-        { title: "Comment", value: "comment", secondary: true },
+        { title: "Comment", value: "comment", secondary: true, wrap: true },
       ]}
       fields={[
         { name: "groupid", label: "Name", required: true },

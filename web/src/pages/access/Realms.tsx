@@ -104,7 +104,7 @@ export default function Realms() {
       columns={[
         { title: "Realm", value: "realm" },
         { title: "Type", value: ({ type }) => TYPES[type] },
-        { title: "Comment", value: "comment", secondary: true },
+        { title: "Comment", value: "comment", secondary: true, wrap: true },
       ]}
     />
   );

@@ -129,7 +129,7 @@ export default function Tokens() {
         { title: "Token", value: "id" },
         { title: "Separate privileges", value: ({ privsep }) => yesNo(privsep), secondary: true },
         { title: "Expires", value: ({ expire }) => (expire ? dateTime(expire) : "Never"), secondary: true },
-        { title: "Comment", value: "comment", secondary: true },
+        { title: "Comment", value: "comment", secondary: true, wrap: true },
       ]}
     />
   );

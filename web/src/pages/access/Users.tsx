@@ -65,10 +65,10 @@ export default function Users() {
       columns={[
         { title: "User", value: "userid" },
         { title: "Status", value: "enable", render: (user) => <Status value={user.enable ? "enabled" : "disabled"} /> },
-        { title: "Name", value: (user) => [user.firstname, user.lastname].join(" "), secondary: true },
+        { title: "Name", value: (user) => [user.firstname, user.lastname].join(" ").trim(), secondary: true },
         { title: "Groups", value: (user) => splitList(user.groups).join(", "), secondary: true },
         { title: "Expires", value: (user) => (user.expire ? dateTime(user.expire) : "Never"), secondary: true },
-        { title: "Comment", value: "comment", secondary: true },
+        { title: "Comment", value: "comment", secondary: true, wrap: true },
       ]}
     />
   );

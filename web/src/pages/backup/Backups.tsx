@@ -1,6 +1,6 @@
 import type { ComponentChildren } from "preact";
 import { del, get, type Params, post, put, type Row, type Storage, url, useApi } from "@/api";
-import { bytes, dateTime } from "@/lib/format";
+import { bytes, capitalize, dateTime } from "@/lib/format";
 import { downloadVolume } from "@/pages/storage/download";
 import { needs, needsRoot, nodeOffline, nodes, storagePath } from "@/state";
 import {
@@ -97,18 +97,24 @@ function PrunePreview({ path, params }: { path: string; params: Params }) {
     <Table
       query={query}
       columns={[
-        { title: "Backup", value: "volid", wrap: true },
-        { title: "Result", value: "mark" },
+        { title: "Date", value: ({ ctime }) => dateTime(ctime) },
+        { title: "Guest", value: "vmid" },
+        {
+          title: "Result",
+          value: "mark",
+          render: ({ mark }) => <Badge tone={mark === "remove" ? "error" : "ok"}>{capitalize(mark)}</Badge>,
+        },
       ]}
     />
   );
 }
 
-async function prune(path: string, vmid?: number) {
+async function prune(source: Storage, vmid?: number) {
+  const path = `${storagePath(source)}/prunebackups`;
   const retention = (await loadOptions()).backup.filter(({ name }) => name === "prune-backups");
   const params = (values: Values) => ({ vmid, "prune-backups": values["prune-backups"] });
   openForm({
-    title: "Prune backups",
+    title: `Prune backups${vmid ? ` of guest ${vmid}` : ""} in ${placeOf(source)}`,
     submitLabel: "Prune",
     danger: true,
     fields: optionFields(retention, { "prune-backups": { hint: "Default: the storage's." } }),
@@ -147,7 +153,7 @@ export function BackupTable({ places, vmid, toolbar }: BackupTableProps) {
   const pruning = [...sources].map(([label, source]) => ({
     label,
     disabled: !vmid && needs(`/storage/${source.storage}`, "Datastore.Allocate"),
-    run: () => prune(`${storagePath(source)}/prunebackups`, vmid),
+    run: () => prune(source, vmid),
   }));
   const isPartial = Boolean(data?.gaps.length);
   return (

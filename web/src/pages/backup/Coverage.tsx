@@ -3,18 +3,20 @@ import { dateTime } from "@/lib/format";
 import { Badge, Table } from "@/ui";
 import { LastResult, lastSuccess } from "./results";
 
+type Covered = Row<"/cluster/backup-info/guests">;
+
 /** The jobs, backup results and restore test results of all guests, or of one. */
 export function Coverage({ vmid }: { vmid?: number }) {
-  const { data, error } = useApi<Row<"/cluster/backup-info/guests">[]>("/cluster/backup-info/guests", { vmid });
+  const { data, error } = useApi<Covered[]>("/cluster/backup-info/guests", { vmid });
   const rows = data?.filter((row) => !vmid || row.vmid === vmid).sort((a, b) => a.jobs.length - b.jobs.length);
   return (
-    <Table
+    <Table<Covered>
       title="Coverage"
       query={{ data: rows, error }}
       rowKey={(row) => row.vmid}
       empty="There are no guests."
       columns={[
-        { title: "Guest", value: (row) => `${row.vmid} ${row.name ?? ""}` },
+        ...(vmid ? [] : [{ title: "Guest", value: (row: Covered) => `${row.vmid} ${row.name ?? ""}` }]),
         {
           title: "Jobs",
           value: ({ jobs }) => jobs.join(),

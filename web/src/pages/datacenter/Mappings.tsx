@@ -54,7 +54,7 @@ function MappingTable({ kind }: { kind: Kind }) {
       columns={[
         { title: "Name", value: "id" },
         { title: "Devices", value: ({ map }) => map.join("\n"), wrap: true },
-        { title: "Comment", value: "description", secondary: true },
+        { title: "Comment", value: "description", secondary: true, wrap: true },
       ]}
     />
   );

@@ -98,7 +98,7 @@ const MATCHER_FIELDS: Field[] = [
 ];
 const STATE_COLUMNS: Column<{ disable?: number; comment?: string }>[] = [
   { title: "Status", render: ({ disable }) => <Status value={disable ? "disabled" : "enabled"} />, secondary: true },
-  { title: "Comment", value: "comment", secondary: true },
+  { title: "Comment", value: "comment", secondary: true, wrap: true },
 ];
 
 // The API takes a webhook's body, headers and secrets in Base64.

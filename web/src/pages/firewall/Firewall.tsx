@@ -1,12 +1,20 @@
 import { useState } from "preact/hooks";
 import { type Guest, get, put, type Result, url, useApi } from "@/api";
 import { yesNo } from "@/lib/format";
+import { parseProperties } from "@/lib/properties";
 import { can, guestPath, needs } from "@/state";
-import { Button, Card, Facts, Loaded, listOptions, Notice, openForm, updateParams, type Values } from "@/ui";
+import { Button, Card, Facts, isChecked, Loaded, listOptions, Notice, openForm, updateParams, type Values } from "@/ui";
 import { Checklist, nicsOf } from "./Checklist";
 import { LOG_LABELS, OPTIONS, packetFields, ROLLBACK_SECONDS, type Target, TRACKING } from "./fields";
 import { Rules } from "./Rules";
 import { Aliases, IpSets, SecurityGroups } from "./Sections";
+
+function optionText(name: string, value: unknown): unknown {
+  if (value === undefined) return "Default";
+  if (name !== "log_ratelimit") return LOG_LABELS[String(value)] ?? value;
+  const { enable = "1", rate = "1/second", burst = "5" } = parseProperties(value, "enable");
+  return isChecked(enable) ? `${rate.replace("/", " per ")}, in bursts of ${burst}` : "No limit";
+}
 
 interface Props {
   node?: string;
@@ -84,7 +92,7 @@ function Options({ target }: { target: Target }) {
   const facts = (options: Values) =>
     fields.map(({ name, label, type }) => [
       label,
-      type === "checkbox" ? yesNo(options[name]) : (LOG_LABELS[String(options[name])] ?? options[name] ?? "Default"),
+      type === "checkbox" ? yesNo(options[name]) : optionText(name, options[name]),
     ]);
   return (
     <Card title="Options" toolbar={query.data && <Button label="Edit options" disabled={target.disabled} run={edit} />}>

@@ -29,7 +29,7 @@ interface EntriesProps {
   open?: (id: string) => void;
 }
 
-const COMMENT_COLUMN = { title: "Comment", value: "comment", secondary: true };
+const COMMENT_COLUMN = { title: "Comment", value: "comment", secondary: true, wrap: true };
 
 /** Unlike CrudTable, this sends the row's digest and the target's parameters with every change. */
 function Entries({ target: { disabled, extra }, title, noun, path, idKey, fields, columns, open }: EntriesProps) {

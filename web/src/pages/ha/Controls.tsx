@@ -45,7 +45,7 @@ const disarm = () =>
   });
 
 const timing = (profile: NonNullable<HaStatus["profile"]>) =>
-  `tolerates ${profile.tolerates_seconds} s stalls, fails over after ${profile.takeover_after_seconds} s`;
+  `tolerates ${profile.tolerates_seconds} s stalls, fails over after ${Math.round(profile.takeover_after_seconds)} s`;
 
 async function chooseProfile() {
   const { profiles } = await get<Result<"/cluster/ha/profile">>(PROFILE);

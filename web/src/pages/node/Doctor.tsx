@@ -20,7 +20,7 @@ export default function Doctor({ node }: { node: string }) {
       toolbar={<Button label="Run again" icon={RotateCw} run={() => setRuns(runs + 1)} />}
       columns={[
         { title: "Result", value: "status", render: ({ status }) => <Status value={status} /> },
-        { title: "Check", value: "name", secondary: true },
+        { title: "Check", value: "name", wideOnly: true },
         {
           title: "Details",
           value: "message",
