@@ -12,7 +12,7 @@ import { keysOf, type Setting, SettingsTable, single } from "./SettingsTable";
 const OPTIONS = "VM.Config.Options";
 /** Options that other pages show, or that Kvorum maintains. */
 const NOT_LISTED =
-  /^(digest|description|lock|parent|meta|template|ci\w+|sshkeys|ipconfig\d+|nameserver|searchdomain|lxc.*)$/;
+  /^(digest|description|lock|parent|meta|template|ci(user|password|upgrade|custom)|sshkeys|ipconfig\d+|nameserver|searchdomain|lxc.*)$/;
 
 const toggle = (name: string, label: string, byDefault = 0): Field => ({
   name,
@@ -124,6 +124,11 @@ export default function Options({ guest }: { guest: Guest }) {
           type: "text",
           required: true,
           options: definitions.map(({ name, count }) => (count ? `${name}0` : name)),
+          // The form's values include the loaded configuration.
+          validate: (key, config) =>
+            definitionOf(String(key)) &&
+            config[String(key)] !== undefined &&
+            "This option is already set. Edit it in its row on the Options, Hardware or Cloud-init page.",
         },
         { name: "value", label: "Value", required: true },
       ],
