@@ -72,7 +72,9 @@ export function Tree({ onNavigate }: { onNavigate: () => void }) {
     if (!resource && key !== "datacenter") return;
     setCursorKey(key);
     const element = document.getElementById(`tree-${index}`) ?? (event.currentTarget as Element);
-    openContextMenu(event, element, label, menuOf(resource));
+    // The menu follows the object's state while it is open.
+    const actions = () => menuOf(visibleRows.value.find((row) => row.key === key)?.resource ?? resource);
+    openContextMenu(event, element, label, actions);
   }
 
   function onKeyDown(event: KeyboardEvent) {

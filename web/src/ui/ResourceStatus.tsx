@@ -54,7 +54,7 @@ export function ResourceStatus({ resource, compact }: { resource: Resource; comp
               key={label}
               class={`badge ${problemTone(group[0])}`}
               href={resourceLink(resource)}
-              aria-label={label}
+              aria-label={compact ? `${plural(group.length, "problem")}: ${titles.join(", ")}` : undefined}
               title={group.map(({ cause }) => cause).join("\n")}
             >
               <TriangleAlert />
