@@ -111,10 +111,18 @@ def processes(pattern: str) -> set[int]:
 
 def freeze(name: str, *, timeout_s: float = 10.0) -> None:
     """Freeze every process in the cgroup. Raises Timeout."""
-    for hierarchy, directory in _freezers(name):
-        key, value = ("cgroup.freeze", "1") if hierarchy.is_v2 else ("freezer.state", "FROZEN")
-        (directory / key).write_text(value)
-    _wait_frozen(name, timeout_s=timeout_s)
+    deadline = time.monotonic() + timeout_s
+    while True:
+        for hierarchy, directory in _freezers(name):
+            key, value = ("cgroup.freeze", "1") if hierarchy.is_v2 else ("freezer.state", "FROZEN")
+            (directory / key).write_text(value)
+        if _wait_frozen(name, timeout_s=2.0):
+            return
+        if time.monotonic() > deadline:
+            raise Timeout(f"cgroup {name} did not freeze within {timeout_s:g} s")
+        # With cgroup v1, a process that waits for an already frozen one, such as the FUSE daemon, never freezes.
+        thaw(name)
+        time.sleep(0.05)
 
 
 def thaw(name: str) -> None:
@@ -188,12 +196,13 @@ def _remove(top: Path) -> None:
             Path(directory).rmdir()
 
 
-def _wait_frozen(name: str, *, timeout_s: float) -> None:
+def _wait_frozen(name: str, *, timeout_s: float) -> bool:
     deadline = time.monotonic() + timeout_s
     while not all(_has_settled(hierarchy, directory) for hierarchy, directory in _freezers(name)):
         if time.monotonic() > deadline:
-            raise Timeout(f"cgroup {name} did not freeze within {timeout_s:g} s")
+            return False
         time.sleep(0.005)
+    return True
 
 
 def _has_settled(hierarchy: Hierarchy, directory: Path) -> bool:
