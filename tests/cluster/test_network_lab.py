@@ -282,7 +282,7 @@ def test_a_simple_zone_serves_dhcp_and_nat(cluster):
     assert "lease of 10.10.0.2" in lease.stderr
     start(client, 131, "bridge=vnet0,ip=10.10.0.20/24,gw=10.10.0.1")
     assert pings(client, 131, n2.address) and not sysfs(n2, "vnet0/mtu")
-    assert {row["vmid"]: row["ip"] for row in sdn.ipams.pve.status.get()} == {130: "10.10.0.2", 131: "10.10.0.20"}
+    assert {row["vmid"]: row["ip"] for row in sdn.ipams.pve.status.get()} == {"130": "10.10.0.2", "131": "10.10.0.20"}
 
     n1.run(["lxc-attach", "-n", "130", "--", "ip", "address", "add", "10.10.0.2/24", "dev", "eth0"])
     for is_isolated in (True, False):

@@ -39,6 +39,12 @@ async def test_a_tree_is_rescued_from_a_stopped_node_and_served_again(alone: Nod
     assert isinstance(run(verify), Refused), "its daemon runs"
     alone.kill()
     alone.clean()
+
+    async def is_unlocked() -> bool:
+        # The daemon's abort helper holds the lock until it has exited too.
+        return not isinstance(run(verify), Refused)
+
+    await eventually(is_unlocked)
     assert run(verify) is None
     assert run(export_tree, out) is None
     (state_dir / "clusterfs").rename(state_dir / "clusterfs.old")

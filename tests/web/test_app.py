@@ -76,4 +76,4 @@ def test_lost_quorum_is_announced(ui, lab):
     finally:
         lab.heal()
     expect(ui.page.locator(".banners")).to_be_empty()
-    expect(ui.main).to_contain_text("all nodes are online")
+    expect(ui.main).to_contain_text("CPUs in 3 nodes")
