@@ -22,7 +22,7 @@ help: ## list the targets
 demo: $(STAMP)/dev ## run three nodes with guests, a live migration and a failover (KEEP=1 leaves them running)
 	$(BIN)/python -m lab.demo $(if $(KEEP),--keep)
 
-# Lab tests run after the CPU-bound ones, which would delay their leases. They mostly wait, so two modules run at a time.
+# Lab tests run after the CPU-bound ones, which would delay their leases. They mostly wait, so three modules run at a time.
 # The browser tests get their own process: they share one lab, and Playwright's event loop excludes asyncio tests.
 LABS := tests/cluster tests/fault tests/fault_ha tests/packaging
 DECLARED := $(BIN)/python tools/with-declared-programs
@@ -32,7 +32,7 @@ ifdef ARGS
 else
 	@failed=0; \
 	$(DECLARED) $(BIN)/python -m pytest --leaves-nothing --numprocesses 2 --dist worksteal $(LABS:%=--ignore=%) --ignore=tests/web || failed=1; \
-	$(DECLARED) $(BIN)/python -m pytest --leaves-nothing --numprocesses 2 --dist loadfile $(LABS) || failed=1; \
+	$(DECLARED) $(BIN)/python -m pytest --leaves-nothing --numprocesses 3 --dist loadfile $(LABS) || failed=1; \
 	$(DECLARED) $(BIN)/python -m pytest --leaves-nothing tests/web || failed=1; \
 	exit $$failed
 endif
