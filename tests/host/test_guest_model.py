@@ -15,6 +15,9 @@ from support.guest_model import Cluster, Store
 @pytest.mark.parametrize(("seed", "steps"), guest_model.runs(1, 30, longest=60))
 def test_random_operations(nodes, site, store, seed, steps):  # noqa: F811
     hosts = {host.name: host for host in nodes}
+    for host in nodes:
+        # ZFS overestimates each write 24-fold, so it would sync after every file within the model's small quotas.
+        host.run("echo 1 >/sys/module/zfs/parameters/spa_asize_inflation")
     cluster = Cluster(
         site.client,
         lambda node, script: hosts[node].run(script),
