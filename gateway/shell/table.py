@@ -213,7 +213,7 @@ _PVECM: Verbs = {
     "add": Native("cluster join", "hostname token", "Join a cluster, with a token from 'kvorum cluster token'",
                   {"hostname": text(), "token": text(), **_LINKS}, steps.links),
     "delnode": Native("cluster remove", "node", "Remove a node from the cluster", {"node": text()}),
-    **missing("Raft always needs a majority; after losing it for good, use 'kvorum cluster recover'", "expected"),
+    **missing("Raft always needs a majority; if that is lost permanently, use 'kvorum cluster recover'", "expected"),
     **missing("join a third host with 'kvorum cluster join --witness'", "qdevice"),
     **missing("nodes renew their certificates themselves", "updatecerts"),
     **missing(_INTERNAL, "addnode", "apiver", "keygen", "mtunnel"),
