@@ -165,7 +165,7 @@ class Agent:
         self.background.start("members", self.core.membership.run())
         self.background.start("name and address", rename.follow(self.core))
         self.background.start("events", EventWatcher(self.core, self.events).run())
-        self.background.start("acceleration", self._find_acceleration())
+        self.background.start("acceleration", self._accelerator.run())
         if identity is None:
             log.info("this node is not in a cluster yet")
         else:
@@ -182,9 +182,6 @@ class Agent:
         await self.core.peers.close()
         await self.core.clusterfs.close()
         await self.context.store.close()
-
-    async def _find_acceleration(self) -> None:
-        log.info("guests run on %s", await self._accelerator.detect())
 
 
 def _identity_or_none(paths: Paths) -> Identity | None:

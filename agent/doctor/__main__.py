@@ -11,10 +11,11 @@ def main() -> None:
     # gRPC reads this when it is imported.
     os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
     from agent.host.paths import Paths
+    from agent.hypervisors.kvm.accel import Accelerator
 
     from .report import diagnose
 
-    sys.stdout.buffer.write(msgspec.json.encode(asyncio.run(diagnose(Paths()))))
+    sys.stdout.buffer.write(msgspec.json.encode(asyncio.run(diagnose(Paths(), Accelerator()))))
 
 
 if __name__ == "__main__":

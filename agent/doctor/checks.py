@@ -54,6 +54,8 @@ def _virtualization(facts: Facts) -> Check:
 def _kvm(facts: Facts) -> Check:
     if facts.kvm_works:
         return Check("kvm", "ok", "a test VM ran under KVM")
+    if facts.kvm_works is None:
+        return Check("kvm", "warning", "unknown: the host is too busy to run a test VM", "check again at a lower load")
     cause = "a test VM did not run under KVM" if facts.has_kvm_device else "/dev/kvm does not exist"
     fix = "check 'dmesg | grep -i kvm', make sure that kvm_intel or kvm_amd loads, then reboot"
     return Check("kvm", "warning", f"{cause}; VMs use slow emulation", fix)

@@ -26,7 +26,7 @@ from agent.store.connection import LocalClusterfs
 from agent.system import clock
 from ha import lease_state
 from ha.keeper.watchdog_choice import Devices
-from kvorum.errors import KvorumError, NotFound
+from kvorum.errors import Busy, KvorumError, NotFound
 from kvorum.firewall.scope import CLUSTER, Scope
 from kvorum.node import AGENT_PORT, GATEWAY_PORT, RAFT_PORT, Identity, load_identity
 from kvorum.v1 import cluster_pb2, cluster_pb2_grpc
@@ -45,7 +45,8 @@ class Facts:
     identity_error: str = ""
     cpu_flags: frozenset[str] = frozenset()
     has_kvm_device: bool = False
-    kvm_works: bool = False
+    # None while the host is too busy to test it.
+    kvm_works: bool | None = False
     iommu_groups: int = 0
     memory_bytes: int = 0
     # Capacity of this host's ZFS pools and Ceph OSDs.
@@ -70,12 +71,12 @@ class Facts:
     certificates: dict[str, tuple[datetime, datetime] | None] = field(default_factory=dict)
 
 
-async def collect(paths: Paths, *, kvm_works: bool | None = None) -> Facts:
-    """Read the facts. A periodic caller passes `kvm_works`, which skips the test VM and the calls to other nodes."""
+async def collect(paths: Paths, accelerator: accel.Accelerator, *, is_periodic: bool = False) -> Facts:
+    """Read the facts. `is_periodic` skips the test VM and the calls to other nodes."""
     facts = await asyncio.to_thread(_read_host, paths)
-    facts.kvm_works = bool(kvm_works)
-    probes = [_probe_kvm(facts)] if kvm_works is None else []
-    await asyncio.gather(*probes, _read_programs(facts), _read_cluster(facts, paths, with_peers=kvm_works is None))
+    facts.kvm_works = accelerator.current == "kvm" if accelerator.current else None
+    probes = [] if is_periodic else [_probe_kvm(facts, accelerator)]
+    await asyncio.gather(*probes, _read_programs(facts), _read_cluster(facts, paths, with_peers=not is_periodic))
     return facts
 
 
@@ -118,9 +119,15 @@ def _read_host(paths: Paths) -> Facts:
     return facts
 
 
-async def _probe_kvm(facts: Facts) -> None:
-    with suppress(OSError):
-        facts.kvm_works = await accel.choose() == "kvm"
+async def _probe_kvm(facts: Facts, accelerator: accel.Accelerator) -> None:
+    # A configured accelerator says nothing about the host.
+    probed = accelerator if accelerator.is_automatic else accel.Accelerator()
+    try:
+        facts.kvm_works = await probed.detect(accel.CALL_WAIT_S) == "kvm"
+    except Busy:
+        facts.kvm_works = None
+    except OSError:
+        facts.kvm_works = False
 
 
 async def _read_programs(facts: Facts) -> None:

@@ -6,6 +6,7 @@ import pkgutil
 from importlib import import_module
 
 from agent.host.paths import Paths
+from agent.hypervisors.kvm.accel import Accelerator
 
 from . import features
 from .checks import Check, evaluate
@@ -15,9 +16,9 @@ log = logging.getLogger(__name__)
 _TIMEOUT_S = 20.0
 
 
-async def diagnose(paths: Paths, *, kvm_works: bool | None = None) -> list[Check]:
-    """Run all checks. See `collect` for `kvm_works`."""
-    facts = await collect(paths, kvm_works=kvm_works)
+async def diagnose(paths: Paths, accelerator: Accelerator, *, is_periodic: bool = False) -> list[Check]:
+    """Run all checks. See `collect` for `is_periodic`."""
+    facts = await collect(paths, accelerator, is_periodic=is_periodic)
     names = [module.name for module in pkgutil.iter_modules(features.__path__)]
     results = await asyncio.gather(*(_run_feature(name, facts, paths) for name in names))
     return [*evaluate(facts), *(check for checks in results for check in checks)]

@@ -270,7 +270,7 @@ class HostCheck(Check):
 
     async def run(self, previous: Sequence[Finding]) -> Result:
         node = self._context.require_identity().name
-        checks = await diagnose(self._context.paths, kvm_works=self._context.accelerator.current == "kvm")
+        checks = await diagnose(self._context.paths, self._context.accelerator, is_periodic=True)
         found = node_rules.of_host_checks(node, checks)
         if {one.id for one in found} - {one.id for one in previous}:
             return Result(found, self.CONFIRM_S)

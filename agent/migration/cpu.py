@@ -14,7 +14,7 @@ from lxml import etree  # type: ignore[import-untyped]
 
 from agent.guests.context import OperationContext
 from agent.guests.inventory import GuestKind
-from agent.hypervisors.kvm import domain_cpu
+from agent.hypervisors.kvm import accel, domain_cpu
 from agent.hypervisors.kvm.domain_xml import domain_name
 from agent.hypervisors.kvm.driver import KvmDriver
 from agent.hypervisors.kvm.elements import Element, element
@@ -66,11 +66,16 @@ def baseline(cpus: Collection[NodeCpu]) -> NodeCpu:
 
 
 async def describe_node(context: OperationContext, *, is_emulated: bool = False) -> NodeCpu:
-    """Return what this node offers, or with `is_emulated` what it offers to a VM that does not use KVM."""
+    """Return what this node offers, or with `is_emulated` what it offers to a VM that does not use KVM.
+
+    Raises Busy if the node cannot yet say whether KVM works.
+    """
     driver = context.drivers[GuestKind.vm]
     assert isinstance(driver, KvmDriver)
-    accelerator = "tcg" if is_emulated else driver.host.accel
+    return await _describe(driver, "tcg" if is_emulated else await driver.accelerator(accel.CALL_WAIT_S))
 
+
+async def _describe(driver: KvmDriver, accelerator: accel.Accel) -> NodeCpu:
     def read(connection: Any) -> NodeCpu:
         kind = "kvm" if accelerator == "kvm" else "qemu"
         root = etree.fromstring(connection.getDomainCapabilities(str(driver.host.emulator), "x86_64", None, kind))
@@ -112,7 +117,8 @@ async def require_compatible(context: OperationContext, vmid: Vmid, target: str,
     is_emulated = domain.get("type") != "kvm"
     if (there := await agent.describe_cpu(is_emulated)) is None:
         return
-    here, problem = await describe_node(context, is_emulated=is_emulated), f"cannot migrate guest {vmid} to {target}"
+    here = await _describe(driver, "tcg" if is_emulated else "kvm")
+    problem = f"cannot migrate guest {vmid} to {target}"
     if here.accelerator != there.accelerator:
         raise Refused(f"{problem}: that node has no usable KVM", remedy="shut the VM down first")
     if not there.features or not (missing := here.features - there.features):

@@ -26,7 +26,7 @@ from agent.guests.volume_allocation import FREE_VOLUME
 from agent.guests.volume_users import ClusterGuests
 from agent.hypervisors.capabilities import NicHook
 from agent.hypervisors.driver import Guest
-from agent.hypervisors.kvm.accel import FALLBACK_WARNING
+from agent.hypervisors.kvm.accel import FALLBACK_WARNING, TASK_WAIT_S, Accel
 from agent.hypervisors.kvm.domain_xml import KvmHost as DomainHost
 from agent.hypervisors.kvm.driver import KvmDriver, LifecycleChange
 from agent.hypervisors.lxc.driver import LxcDriver
@@ -72,18 +72,22 @@ class VmDriver(KvmDriver):
 
     @property
     def host(self) -> DomainHost:
-        """Return the node's settings with the latest probe result, which a migration needs before any VM starts."""
+        """Return the node's settings with the latest probe result. Call `accelerator` before a decision depends on it."""
         return dataclasses.replace(self._host, accel="kvm" if self._context.accelerator.current == "kvm" else "tcg")
 
     @host.setter
     def host(self, host: DomainHost) -> None:
         self._host = host
 
+    async def accelerator(self, wait_s: float) -> Accel:
+        return await self._context.accelerator.detect(wait_s)
+
     async def _prepare_start(self, guest: Guest) -> str:
-        await self._context.accelerator.detect()
+        wants_kvm = parse_bool(guest.config.get("kvm", "1"), field="kvm")
+        is_fallback = wants_kvm and await self.accelerator(TASK_WAIT_S) == "tcg"
         self.host = dataclasses.replace(self.host, cluster=self._context.require_identity().cluster_name)
         xml = await super()._prepare_start(guest)
-        if self._context.accelerator.is_fallback and parse_bool(guest.config.get("kvm", "1"), field="kvm"):
+        if is_fallback and self._context.accelerator.is_automatic:
             warn(FALLBACK_WARNING)
         return xml
 

@@ -149,7 +149,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             answer: pb.ListNodeChecksResponse = await self._forwarding.call(node, Stub, "ListNodeChecks", request)
             return answer
         async with self._diagnosing:
-            checks = await diagnose(self._context.paths)
+            checks = await diagnose(self._context.paths, self._context.accelerator)
         if identity := self._context.identity():
             self._on_checks(identity.name, checks)
         return pb.ListNodeChecksResponse(checks=[pb.NodeCheck(**asdict(check)) for check in checks])

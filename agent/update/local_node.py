@@ -104,7 +104,7 @@ class LocalNode:
             check.name: check.message
             if check.status == "failure" or (check.status == "warning" and check.name.startswith(_VITAL))
             else ""
-            for check in await diagnose(self._context.paths)
+            for check in await diagnose(self._context.paths, self._context.accelerator)
         }
         if self._context.require_identity().witness:
             return found

@@ -20,6 +20,7 @@ from agent.backup.servers import Server, serving
 from agent.guests.context import OperationContext
 from agent.guests.inventory import GuestKind
 from agent.host.pipeline import Stage, run_pipeline
+from agent.hypervisors.kvm.accel import TASK_WAIT_S
 from agent.hypervisors.kvm.driver import KvmDriver
 from agent.tasks import TaskHandle
 from kvorum.errors import Cancelled, CommandFailed, InvalidInput, KvorumError, NotFound, Refused, Unsupported
@@ -147,7 +148,9 @@ class VmFiles:
         argv += [f"{uid}:{gid}", f"{home}/files", nbd_socket, *map("=".join, disks.items())]
         places = dict.fromkeys(("HOME", "TMPDIR", "XDG_RUNTIME_DIR"), str(home)) | {"LIBGUESTFS_CACHEDIR": str(CACHE)}
         driver = self._context.drivers[GuestKind.vm]
-        settings = "force_tcg" if isinstance(driver, KvmDriver) and driver.host.accel != "kvm" else ""
+        settings = (
+            "force_tcg" if isinstance(driver, KvmDriver) and await driver.accelerator(TASK_WAIT_S) == "tcg" else ""
+        )
         stage = Stage(
             argv,
             {**PYTHON_ENVIRONMENT, **places, "LIBGUESTFS_BACKEND": "direct", "LIBGUESTFS_BACKEND_SETTINGS": settings},

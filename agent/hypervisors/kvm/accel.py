@@ -2,30 +2,46 @@
 
 Opening /dev/kvm is not a sufficient test. Inside some VMs, KVM opens and creates vCPUs but runs code a thousand times
 slower than emulation (shadow paging, paravirtual-only KVM). The probe therefore requires a 20-byte boot sector to
-finish within a few seconds of CPU time. `domain_xml` applies the result to a guest's XML.
+finish within a few seconds. A busy host misses that limit too, so the answer is unknown until a control boot under TCG
+shows that KVM is the cause. `domain_xml` applies the result to a guest's XML.
 """
 
 import asyncio
+import logging
 import os
+import signal
+import socket
 import tempfile
-from functools import partial
+from contextlib import suppress
 from pathlib import Path
 from typing import Literal, TypeAlias
 
 import msgspec
 
 from agent.host.commands import run
-from kvorum.errors import CommandFailed, InvalidInput, Timeout
+from kvorum.errors import Busy, CommandFailed, InvalidInput, Timeout
 from kvorum.node import RUN, write_atomically
 
+log = logging.getLogger(__name__)
+
 Accel: TypeAlias = Literal["kvm", "tcg"]
+Outcome: TypeAlias = Literal["passed", "failed", "slow"]
 
 EMULATOR = Path("/usr/bin/qemu-system-x86_64")
+DEVICE = Path("/dev/kvm")
 CACHE = RUN / "accel.json"
 # A machine with working KVM takes 0.1 s of CPU time, firmware included.
 CPU_LIMIT_S = 3
-# Longer than the CPU limit, so that a probe starved of CPU on a busy host has time to finish.
-WALL_LIMIT_S = 15.0
+CONTROL_CPU_LIMIT_S = 2
+WALL_LIMIT_S = 10.0
+WALL_LIMIT_MAX_S = 160.0
+RETRY_S = 5.0
+RETRY_MAX_S = 3600.0
+# How long a task and an RPC wait for an answer. A migration's source gives its RPC 30 s.
+TASK_WAIT_S = 300.0
+CALL_WAIT_S = 25.0
+# Once KVM is known to be slow, another probe rarely changes the answer.
+RECHECK_WAIT_S = 4.0
 FALLBACK_WARNING = (
     "KVM does not work on this node, so the VM is emulated and slow; "
     "run 'kvorum doctor', or set kvm=0 on the VM to accept emulation"
@@ -51,70 +67,137 @@ class _CachedProbe(msgspec.Struct, frozen=True):
     subject: str
 
 
-async def choose(setting: str = "auto", *, cache: Path = CACHE, emulator: Path = EMULATOR) -> Accel:
-    """Return the accelerator to use. `kvm` and `tcg` skip the probe.
-
-    With `auto`, a success is cached per boot, kernel and emulator. A failure may be transient, so it is not cached.
-    """
-    if setting in ("kvm", "tcg"):
-        return "kvm" if setting == "kvm" else "tcg"
-    if setting != "auto":
-        raise InvalidInput(f"invalid accelerator {setting!r}", field="accel", remedy="use auto, kvm or tcg")
-    subject = _cache_key(emulator)
-    known = _read(cache)
-    if known is not None and known.subject == subject and known.accel == "kvm":
-        return known.accel
-    accel = await probe(emulator=emulator)
-    if accel == "kvm":
-        write_atomically(cache, msgspec.json.encode(_CachedProbe(accel, subject)))
-    return accel
-
-
 class Accelerator:
-    """A node's accelerator. While the node falls back to emulation, each `detect` probes again."""
+    """A node's accelerator. The settings `kvm` and `tcg` skip the probe.
 
-    def __init__(self, setting: str = "auto", *, cache: Path = CACHE, emulator: Path = EMULATOR) -> None:
-        self._setting = setting
-        self._choose = partial(choose, setting, cache=cache, emulator=emulator)
-        self._probe: asyncio.Future[Accel] | None = None
-        # Empty until the first probe finishes.
-        self.current = ""
+    A success is cached per boot, kernel and emulator. A failure may be transient, so it is probed again.
+    """
+
+    def __init__(self, setting: str = "auto", *, cache: Path | None = CACHE, emulator: Path = EMULATOR) -> None:
+        if setting not in ("auto", "kvm", "tcg"):
+            raise InvalidInput(f"invalid accelerator {setting!r}", field="accel", remedy="use auto, kvm or tcg")
+        self.is_automatic = setting == "auto"
+        self._cache = cache
+        self._emulator = emulator
+        self._probe: asyncio.Task[None] | None = None
+        self._wall_limit_s = WALL_LIMIT_S
+        self._outcome: Outcome | None = None
+        if not self.is_automatic:
+            self._outcome = "passed" if setting == "kvm" else "failed"
 
     @property
-    def is_fallback(self) -> bool:
-        """Return whether VMs are emulated although the administrator has not asked for that."""
-        return self.current == "tcg" and self._setting == "auto"
+    def current(self) -> Accel | Literal[""]:
+        """Return the latest answer without probing. It is empty while unknown."""
+        if self._outcome is None:
+            return ""
+        return "kvm" if self._outcome == "passed" else "tcg"
 
-    async def detect(self) -> Accel:
-        """Return the accelerator for a VM that starts now. Concurrent callers share one probe."""
-        if self.current == "kvm":
-            return "kvm"
+    async def detect(self, wait_s: float = TASK_WAIT_S) -> Accel:
+        """Return the accelerator, probing again unless KVM is known to work. Concurrent callers share one probe.
+
+        Raises Busy if the answer is still unknown after `wait_s` seconds. The probe then continues.
+        """
+        with suppress(TimeoutError):
+            async with asyncio.timeout(RECHECK_WAIT_S if self._outcome == "slow" else wait_s):
+                await self._refresh()
+                while not self.current:
+                    await self._refresh()
+                return self.current
+        if self._outcome == "slow":
+            return "tcg"
+        raise Busy(
+            f"node {socket.gethostname()} is too busy to test whether KVM works",
+            remedy="try again when its load is lower, or set KVORUM_ACCEL for its agent to skip the test",
+        )
+
+    async def run(self) -> None:
+        """Probe at growing intervals until KVM works or the task is cancelled, and log each new answer."""
+        logged = None
+        delay_s = RETRY_S
+        try:
+            while True:
+                await self._refresh()
+                if logged != self.current:
+                    logged = self.current
+                    log.info("guests run on %s", logged or "an unknown accelerator: the host is too busy to test KVM")
+                if self.current == "kvm" or not self.is_automatic:
+                    return
+                delay_s = min(2 * delay_s, RETRY_MAX_S) if self.current else RETRY_S
+                await asyncio.sleep(delay_s)
+        finally:
+            if self._probe is not None and self._probe.cancel():
+                await asyncio.wait([self._probe])
+
+    async def _refresh(self) -> None:
+        if self._outcome == "passed" or not self.is_automatic:
+            return
         if self._probe is None or self._probe.done():
-            self._probe = asyncio.ensure_future(self._choose())
-        self.current = found = await asyncio.shield(self._probe)
-        return found
+            self._probe = asyncio.create_task(self._run_probe())
+        await asyncio.shield(self._probe)
+
+    async def _run_probe(self) -> None:
+        success = _CachedProbe("kvm", _cache_key(self._emulator))
+        if self._cache and _read(self._cache) == success:
+            self._outcome = "passed"
+            return
+        outcome: Outcome | None = await boot(self._emulator, "kvm", self._wall_limit_s)
+        if outcome == "slow" and self._outcome != "slow":
+            self._outcome = None
+            outcome = await _confirm_slow(self._emulator, self._wall_limit_s)
+        self._outcome = outcome
+        # Growing limits let a host that stays busy reach an answer.
+        self._wall_limit_s = WALL_LIMIT_S if outcome else min(2 * self._wall_limit_s, WALL_LIMIT_MAX_S)
+        if self._cache and outcome == "passed":
+            # A full /run costs only another probe.
+            with suppress(OSError):
+                write_atomically(self._cache, msgspec.json.encode(success))
 
 
-async def probe(*, emulator: Path = EMULATOR, device: Path = Path("/dev/kvm")) -> Accel:
-    """Boot the test sector under KVM, returning `tcg` on any failure. Takes up to a few seconds."""
-    if not os.access(device, os.R_OK | os.W_OK):
+async def probe() -> Accel:
+    """Probe without the cache, for a caller that needs one final answer. An unknown result counts as `tcg`."""
+    try:
+        return await Accelerator(cache=None).detect()
+    except Busy:
         return "tcg"
-    return "kvm" if await boots(emulator, "kvm") else "tcg"
 
 
-async def boots(emulator: Path, accel: str) -> bool:
-    """Return whether the test boot sector completes within the time limits."""
+async def _confirm_slow(emulator: Path, wall_limit_s: float) -> Outcome | None:
+    """Return the outcome after one slow boot under KVM, or None if the host is too busy to decide.
+
+    KVM is at fault only if it is slow twice, and each time a control boot under TCG then meets stricter limits. One
+    pair is not enough: the load may have ended, or the first boot may have read QEMU from a cold disk.
+    """
+
+    async def is_host_slow() -> bool:
+        return await boot(emulator, "tcg", wall_limit_s / 3, CONTROL_CPU_LIMIT_S) == "slow"
+
+    if await is_host_slow():
+        return None
+    outcome = await boot(emulator, "kvm", wall_limit_s)
+    return None if outcome == "slow" and await is_host_slow() else outcome
+
+
+async def boot(emulator: Path, accel: Accel, wall_limit_s: float, cpu_limit_s: int = CPU_LIMIT_S) -> Outcome:
+    """Boot the test sector once."""
+    if accel == "kvm" and not os.access(DEVICE, os.R_OK | os.W_OK):
+        return "failed"
     with tempfile.NamedTemporaryFile(prefix="kvorum-probe-") as image:
         image.write(BOOT_SECTOR)
         image.flush()
+        command = _command(emulator, accel, image.name, cpu_limit_s)
         try:
-            done = await run(_command(emulator, accel, image.name), timeout_s=WALL_LIMIT_S, ok_codes=range(-64, 256))
-        except (CommandFailed, Timeout):
-            return False
-        return done.returncode == EXIT_CODE
+            done = await run(command, timeout_s=wall_limit_s, ok_codes=range(-64, 256))
+        except Timeout:
+            return "slow"
+        except CommandFailed:
+            return "failed"
+    # SIGKILL comes from the hard CPU limit, or from a host that is out of memory.
+    if -done.returncode in (signal.SIGXCPU, signal.SIGKILL):
+        return "slow"
+    return "passed" if done.returncode == EXIT_CODE else "failed"
 
 
-def _command(emulator: Path, accel: str, image: str) -> list[str]:
+def _command(emulator: Path, accel: str, image: str, cpu_limit_s: int) -> list[str]:
     # Use a CPU model that every host supports: `host` aborts under some nested hypervisors.
     machine = ["-machine", f"pc,accel={accel}", "-cpu", "qemu64", "-m", "2", "-nodefaults", "-no-user-config"]
     drive = ["-drive", f"file={image},format=raw,if=ide,readonly=off,snapshot=on"]
@@ -122,7 +205,7 @@ def _command(emulator: Path, accel: str, image: str) -> list[str]:
     # The kernel kills QEMU with SIGXCPU at the CPU time limit.
     return [
         "prlimit",
-        f"--cpu={CPU_LIMIT_S}:{CPU_LIMIT_S + 1}",
+        f"--cpu={cpu_limit_s}:{cpu_limit_s + 1}",
         "--core=0",
         str(emulator),
         *machine,

@@ -33,6 +33,7 @@ from kvorum.errors import KvorumError, Locked, NotFound, Refused, Timeout, Unrea
 from kvorum.ids import Vmid
 
 from . import domain_firmware, guest_agent, host_support, processes, settings, tpm
+from .accel import Accel
 from .balloon import KvmBalloon
 from .bitmaps import KvmBitmaps
 from .block_jobs import KvmBlockJobs
@@ -193,6 +194,10 @@ class KvmDriver(KvmHotplug, KvmBalloon, KvmBitmaps, KvmBlockJobs, KvmSnapshots):
     def set_nic_hook(self, hook: NicHook) -> None:
         self.nic_hook = hook
         self.host = replace(self.host, nic_options=hook.options)
+
+    async def accelerator(self, wait_s: float) -> Accel:
+        """Return the accelerator of a VM that starts now. Raises Busy if it is still unknown after `wait_s` seconds."""
+        return self.host.accel
 
     async def machine_types(self) -> list[str]:
         """Return the versioned machine types of this node's QEMU, oldest first."""

@@ -32,6 +32,7 @@ HEALTHY = Facts(
     [
         ({"cpu_flags": frozenset()}, "virtualization", "warning"),
         ({"kvm_works": False}, "kvm", "warning"),
+        ({"kvm_works": None}, "kvm", "warning"),
         ({"iommu_groups": 0}, "iommu", "warning"),
         ({"memory_bytes": GB // 2}, "memory", "failure"),
         ({"pooled_bytes": 3 * TB}, "memory", "warning"),
