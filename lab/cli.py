@@ -13,7 +13,7 @@ from rich.table import Table
 from kvorum.cli.output import output_option, print_json
 from kvorum.errors import NotFound
 from kvorum.node import GATEWAY_PORT
-from lab import admin_user, relay, requirements
+from lab import admin_user, relay
 from lab.cluster import Lab
 from lab.images import provide
 
@@ -304,7 +304,6 @@ def images(output: str) -> None:
     Examples:
       kvorum lab images
     """
-    requirements.check(requirements.IMAGE_PROGRAMS)
     found = {name: str(path) for name, path in provide.build_all().items()}
     if output == "json":
         print_json(found)

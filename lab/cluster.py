@@ -108,6 +108,7 @@ class Lab:
         log = _timed(progress or (lambda _: None))
         requirements.check()
         self.layout.node(nodes)
+        built = provide.build_all() if images else {}
         with self._lock():
             state = self._state()
             if state is not None and state.is_whole and any(node.is_on for node in self.nodes):
@@ -123,7 +124,7 @@ class Lab:
             if capabilities.probe(self.nodes):
                 log("probed QEMU capabilities")
             if images:
-                provide.provide(self.layout, nodes, log)
+                provide.provide(self.layout, nodes, built)
                 log("installed guest images")
             if join:
                 bootstrap.form(self.nodes, log, witness=witness)

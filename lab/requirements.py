@@ -24,6 +24,7 @@ IMAGE_PROGRAMS: Mapping[str, str] = {
     "as": "binutils",
     "ld": "binutils",
     "lz4": "lz4",
+    "zstd": "zstd",
     "/bin/busybox": "busybox-static",
     "apt-get": "apt",
     "dpkg-deb": "dpkg",

@@ -5,6 +5,7 @@ which skips decompression and saves seconds under emulation. The guest runs linu
 RAM.
 """
 
+import lzma
 import re
 import shutil
 from collections.abc import Mapping, Sequence
@@ -27,7 +28,8 @@ _MODULES = (
 )
 _AGENT_PACKAGE = "qemu-guest-agent"
 _AGENT = "usr/sbin/qemu-ga"
-_LZ4_LEGACY = b"\x02\x21\x4c\x18"
+# Magic number -> decompressor. Debian 12's kernel uses lz4 and Debian 13's zstd.
+_COMPRESSIONS = {b"\x02\x21\x4c\x18": "lz4", b"\x28\xb5\x2f\xfd": "zstd"}
 _DOWNLOAD_TIMEOUT_S = 300.0
 
 
@@ -104,18 +106,19 @@ def parse_depends(module: bytes) -> tuple[str, ...]:
     return tuple(name for name in names if name)
 
 
-def compressed_kernel(bzimage: bytes) -> bytes:
-    """Extract a bzImage's payload using its x86 boot protocol header. Raises CommandFailed unless it is LZ4."""
+def compressed_kernel(bzimage: bytes) -> tuple[str, bytes]:
+    """Return the program that decompresses a bzImage's payload, and the payload. Raises CommandFailed if unknown."""
     setup_sectors = bzimage[0x1F1]
     offset = int.from_bytes(bzimage[0x248:0x24C], "little")
     length = int.from_bytes(bzimage[0x24C:0x250], "little")
     start = (setup_sectors + 1) * 512 + offset
     payload = bzimage[start : start + length - 4]  # the last four bytes are the uncompressed size
-    if not payload.startswith(_LZ4_LEGACY):
+    if payload[:4] not in _COMPRESSIONS:
         raise CommandFailed(
-            "the kernel is not compressed with lz4", remedy="add support for its compression to lab/images/linux.py"
+            f"the kernel of {_META_PACKAGE} has an unknown compression (magic number {payload[:4].hex()})",
+            remedy="add it to lab/images/linux.py",
         )
-    return payload
+    return _COMPRESSIONS[payload[:4]], payload
 
 
 def _fetch_kernel(directory: Path, modules: Sequence[str]) -> None:
@@ -126,10 +129,12 @@ def _fetch_kernel(directory: Path, modules: Sequence[str]) -> None:
         _download(directory)
     tree = directory / "tree"
     programs.run(["dpkg-deb", "-x", str(next(directory.glob("*.deb"))), str(tree)], timeout_s=_DOWNLOAD_TIMEOUT_S)
-    payload = directory / "payload.lz4"
+    payload = directory / "payload"
     bzimage = next(tree.glob("boot/vmlinuz-*")).rename(directory / "vmlinuz")
-    payload.write_bytes(compressed_kernel(bzimage.read_bytes()))
-    programs.run(["lz4", "-d", "-f", "-q", str(payload), str(directory / "vmlinux")])
+    decompressor, compressed = compressed_kernel(bzimage.read_bytes())
+    payload.write_bytes(compressed)
+    output = ["-o", "vmlinux"] if decompressor == "zstd" else ["vmlinux"]
+    programs.run([decompressor, "-d", "-f", "-q", str(payload), *output], directory=directory)
     _keep_modules(tree, directory, modules)
     payload.unlink()
     shutil.rmtree(tree)
@@ -151,13 +156,24 @@ def _package_name(depends: str) -> str:
 
 
 def _keep_modules(tree: Path, directory: Path, modules: Sequence[str]) -> None:
-    found = {path.stem.replace("-", "_"): path for path in tree.rglob("*.ko")}
-    depends = {name: parse_depends(path.read_bytes()) for name, path in found.items()}
-    order = module_order(modules, depends)
+    found = {_module_name(path): path for path in (*tree.rglob("*.ko"), *tree.rglob("*.ko.xz"))}
+    built_in = {_module_name(Path(line)) for line in next(tree.rglob("modules.builtin")).read_text().split()}
+    if missing := sorted(set(modules) - found.keys() - built_in):
+        raise NotFound(f"the kernel of {_META_PACKAGE} has no module {', '.join(missing)}")
+    contents = {name: _read_module(path) for name, path in found.items()}
+    order = module_order(modules, {name: parse_depends(content) for name, content in contents.items()})
     (directory / "modules").mkdir()
     for name in order:
-        shutil.copyfile(found[name], directory / "modules" / f"{name}.ko")
+        (directory / "modules" / f"{name}.ko").write_bytes(contents[name])
     (directory / "modules.list").write_text("\n".join(order) + "\n")
+
+
+def _module_name(path: Path) -> str:
+    return path.name.partition(".")[0].replace("-", "_")
+
+
+def _read_module(path: Path) -> bytes:
+    return lzma.decompress(path.read_bytes()) if path.suffix == ".xz" else path.read_bytes()
 
 
 def _add_agent(image: LinuxImage, directory: Path) -> None:

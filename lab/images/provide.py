@@ -6,17 +6,17 @@
 """
 
 import shutil
-from collections.abc import Callable
+from collections.abc import Mapping
 from pathlib import Path
 
-from kvorum.errors import KvorumError
 from lab import requirements
 from lab.images import cache, container, linux, micro
 from lab.layout import LabLayout
 
 
 def build_all() -> dict[str, Path]:
-    """Build all images and return their cache paths by file name."""
+    """Build all images and return their cache paths by file name. Raises KvorumError if one cannot be built."""
+    requirements.check(requirements.IMAGE_PROGRAMS)
     image = linux.build()
     return {
         "micro.raw": micro.build(),
@@ -26,23 +26,13 @@ def build_all() -> dict[str, Path]:
     }
 
 
-def provide(layout: LabLayout, nodes: int, log: Callable[[str], None]) -> None:
-    """Build and install the images.
-
-    If the Linux guest cannot be downloaded, report and skip it, so that labs work offline.
-    """
-    requirements.check(requirements.IMAGE_PROGRAMS)
+def provide(layout: LabLayout, nodes: int, built: Mapping[str, Path]) -> None:
+    """Install the images that `build_all` returned."""
     images = layout.shared / "images"
     images.mkdir(exist_ok=True)
-    shutil.copyfile(micro.build(), images / "micro.raw")
-    template = container.build()
+    shutil.copyfile(built["micro.raw"], images / "micro.raw")
+    for name in ("vmlinux", "initrd.cpio"):
+        cache.link_or_copy(built[name], images / name)
     storages = [layout.shared, *(layout.node(number).disk / "var/lib/vz" for number in range(1, nodes + 1))]
     for storage in storages:
-        cache.link_or_copy(template, storage / "template/cache" / container.FILE_NAME)
-    try:
-        image = linux.build()
-    except KvorumError as error:
-        log(f"skipping the Linux guest: {error.message}")
-        return
-    cache.link_or_copy(image.kernel, images / "vmlinux")
-    cache.link_or_copy(image.initrd, images / "initrd.cpio")
+        cache.link_or_copy(built[container.FILE_NAME], storage / "template/cache" / container.FILE_NAME)

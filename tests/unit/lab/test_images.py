@@ -49,14 +49,15 @@ def test_a_modules_dependencies_are_read_from_its_modinfo() -> None:
     assert parse_depends(b"\0depends=\0") == ()
 
 
-def test_the_kernel_is_found_by_the_setup_header() -> None:
+@pytest.mark.parametrize(("program", "magic"), [("lz4", b"\x02\x21\x4c\x18"), ("zstd", b"\x28\xb5\x2f\xfd")])
+def test_the_kernel_is_found_by_the_setup_header(program, magic) -> None:
     header = bytearray(1024)
-    payload = b"\x02\x21\x4c\x18" + b"kernel" + b"size"
+    payload = magic + b"kernel" + b"size"
     header[0x1F1] = 1
     header[0x248:0x24C] = (16).to_bytes(4, "little")
     header[0x24C:0x250] = len(payload).to_bytes(4, "little")
     image = bytes(header) + bytes(16) + payload
-    assert compressed_kernel(image) == payload[:-4]
+    assert compressed_kernel(image) == (program, payload[:-4])
 
 
 def test_unsupported_kernel_compression_is_refused() -> None:
