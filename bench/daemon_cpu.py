@@ -43,7 +43,7 @@ def _parents(proc: Path) -> Iterator[tuple[int, int]]:
 
 def node_cpu_s(node: Node) -> float:
     """Return the CPU seconds of everything that has run on the node, including libvirt and guests."""
-    unified = next(one.path for one in cgroups.hierarchies() if one.is_v2)
+    unified = cgroups.unified()
     counters = dict(line.split() for line in (unified / node.layout.cgroup / "cpu.stat").read_text().splitlines())
     return int(counters["usage_usec"]) / 1e6
 

@@ -73,7 +73,7 @@ class NodeBoot:
         cgroups.make(node.cgroup, has_leaf=True)
         for target in (*DISK_DIRECTORIES, str(SHARED)):
             Path("/", target).mkdir(parents=True, exist_ok=True)
-        command = [sys.executable, "-S", "-m", "lab.init", str(node.boot_file)]
+        command = [sys.executable, "-SPm", "lab.init", str(node.boot_file)]
         with node.console_log.open("ab") as console:
             self._launcher = subprocess.Popen(
                 cgroups.wrap_command(node.cgroup, command, leaf=False),
@@ -117,7 +117,6 @@ class NodeBoot:
 
 def boot_description(node: NodeLayout, *, switch_pid: int) -> dict[str, Any]:
     """Return the JSON-serialisable configuration for the node's PID 1."""
-    found = cgroups.hierarchies()
     return {
         "name": node.name,
         "console_log": str(node.console_log),
@@ -133,12 +132,7 @@ def boot_description(node: NodeLayout, *, switch_pid: int) -> dict[str, Any]:
             *([str(node.disk / directory), f"/{directory}"] for directory in DISK_DIRECTORIES),
             [str(node.lab.shared), str(SHARED)],
         ],
-        "cgroups": {
-            "root": str(cgroups.ROOT),
-            "leaves": [str(h.path / node.cgroup / cgroups.LEAF / "cgroup.procs") for h in found if h.is_v2],
-            "hierarchies": [{"path": str(h.path), "options": h.mount_options, "is_v2": h.is_v2} for h in found],
-            "links": [[path.name, str(path.readlink())] for path in cgroups.ROOT.iterdir() if path.is_symlink()],
-        },
+        "cgroup_leaf": str(cgroups.unified() / node.cgroup / cgroups.LEAF),
         "environment": environment(node),
         "jobs": [_start_guests()],
         "units": [

@@ -1,7 +1,7 @@
 """Cgroups for tracking, freezing and killing a lab's processes.
 
 Every lab process joins a cgroup named after the lab before it runs any Kvorum code, so `down` finds all of them even
-after a failed `up`. Supports cgroup v1, hybrid and v2 layouts. Apart from enabling v2 controllers at the root, only the
+after a failed `up`. Supports the hybrid and v2 layouts. Apart from enabling v2 controllers at the root, only the
 lab's own cgroups under /sys/fs/cgroup are modified.
 """
 
@@ -34,12 +34,6 @@ class Hierarchy:
     controllers: tuple[str, ...] = ()
     is_v2: bool = False
 
-    @property
-    def mount_options(self) -> str:
-        """The options needed to mount this v1 hierarchy again."""
-        named_only = all(word.startswith("name=") for word in self.controllers)
-        return ",".join(("none", *self.controllers) if named_only else self.controllers)
-
 
 def parse_mounts(text: str, *, root: Path = ROOT) -> tuple[Hierarchy, ...]:
     """Parse /proc/mounts text into unique cgroup hierarchies, in order."""
@@ -65,6 +59,14 @@ def hierarchies() -> tuple[Hierarchy, ...]:
     if not found:
         raise Unsupported("no cgroups are mounted below /sys/fs/cgroup", remedy="mount cgroup2 on /sys/fs/cgroup")
     return found
+
+
+def unified() -> Path:
+    """Return the mount point of cgroup v2. Raises Unsupported if there is none."""
+    for hierarchy in hierarchies():
+        if hierarchy.is_v2:
+            return hierarchy.path
+    raise Unsupported("a lab needs cgroup v2", remedy="mount cgroup2 on /sys/fs/cgroup or /sys/fs/cgroup/unified")
 
 
 def make(name: str, *, has_leaf: bool) -> None:

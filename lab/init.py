@@ -40,8 +40,7 @@ def main(boot_file: str) -> int:
         | syscalls.CLONE_NEWCGROUP
     )
     # Move below the cgroup namespace root, because only an empty v2 cgroup can delegate controllers.
-    for entrance in boot["cgroups"]["leaves"]:
-        Path(entrance).write_text(str(os.getpid()))
+    Path(boot["cgroup_leaf"], "cgroup.procs").write_text(str(os.getpid()))
     _set_up_network(boot["network"])
     syscalls.unshare(syscalls.CLONE_NEWPID)
     pid = os.fork()
@@ -56,7 +55,7 @@ def _run_init(boot: Mapping[str, Any], handshake: int) -> None:
     log_line("power on")
     syscalls.mount("none", "/", flags=syscalls.MS_REC | syscalls.MS_PRIVATE)
     _mount_disk(boot)
-    _mount_kernel(boot["cgroups"])
+    _mount_kernel()
     share_kvm()
     socket.sethostname(boot["name"])
     units = {unit["name"]: _unit(unit) for unit in boot["units"]}
@@ -125,13 +124,15 @@ def _mount_disk(boot: Mapping[str, Any]) -> None:
         syscalls.bind(source, target)
 
 
-def _mount_kernel(cgroups: Mapping[str, Any]) -> None:
+def _mount_kernel() -> None:
     """Mount the node's own procfs, sysfs, cgroups and tmpfs directories."""
     flags = syscalls.MS_NOSUID | syscalls.MS_NODEV
     syscalls.mount("proc", "/proc", kind="proc", flags=flags | syscalls.MS_NOEXEC)
+    # Otherwise the machine's cgroup mounts would stay in /proc/mounts, covered but listed.
+    syscalls.unmount("/sys")
     # liblxc and libvirt look for bridges in /sys/class/net, which shows the namespace that mounted it.
     syscalls.mount("sysfs", "/sys", kind="sysfs", flags=flags | syscalls.MS_NOEXEC)
-    _mount_cgroups(cgroups)
+    _mount_cgroups()
     syscalls.mount("tmpfs", "/run", kind="tmpfs", flags=flags, options="mode=755")
     syscalls.mount("tmpfs", "/dev/shm", kind="tmpfs", flags=flags, options="mode=1777")  # noqa: S108 -- the mount point itself
     for directory in ("lock", "kvorum", "libvirt", "lxc"):
@@ -159,21 +160,12 @@ def share_kvm() -> None:
     syscalls.bind(str(own), str(device))
 
 
-def _mount_cgroups(cgroups: Mapping[str, Any]) -> None:
-    root = Path(cgroups["root"])
-    if not any(h["path"] == str(root) for h in cgroups["hierarchies"]):
-        syscalls.mount("tmpfs", root, kind="tmpfs", options="mode=755")
-    for hierarchy in cgroups["hierarchies"]:
-        path = Path(hierarchy["path"])
-        path.mkdir(parents=True, exist_ok=True)
-        if hierarchy["is_v2"]:
-            syscalls.mount("cgroup2", path, kind="cgroup2")
-            for controller in (path / "cgroup.controllers").read_text().split():
-                (path / "cgroup.subtree_control").write_text(f"+{controller}")
-        else:
-            syscalls.mount("cgroup", path, kind="cgroup", options=hierarchy["options"])
-    for name, target in cgroups["links"]:
-        Path(root, name).symlink_to(target)
+def _mount_cgroups() -> None:
+    """Mount only cgroup v2, like a Debian host. Controllers that this machine has bound to v1 are missing from it."""
+    root = Path("/sys/fs/cgroup")
+    syscalls.mount("cgroup2", root, kind="cgroup2")
+    for controller in (root / "cgroup.controllers").read_text().split():
+        (root / "cgroup.subtree_control").write_text(f"+{controller}")
 
 
 def _send_handshake(handshake: int, message: Mapping[str, object]) -> None:

@@ -73,6 +73,9 @@ async def answer(method: str, vmid: int, arguments: dict[str, Any]) -> Any:
             await unpack_template(DIRECTORY / "busybox.tar.gz", root, vmid=Vmid(vmid), config=config)
         case "start":
             await DRIVER.start(guest_of(vmid, arguments["config"], arguments.get("mounts", {})), ALWAYS)
+        case "apply_live":
+            old, new = (guest_of(vmid, arguments[name], {}) for name in ("old", "new"))
+            return await DRIVER.apply_live(old, new, arguments["key"])
         case "shutdown":
             await DRIVER.shutdown(Vmid(vmid), timeout_s=arguments["timeout_s"])
         case "stop":

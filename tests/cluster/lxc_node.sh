@@ -1,34 +1,18 @@
 #!/bin/bash
-# lxc_node.sh NAME DIRECTORY - pid 1 of a throw-away host for containers, in namespaces and cgroups of its own.
+# lxc_node.sh DIRECTORY - pid 1 of a throw-away host for containers. Start it in namespaces and cgroups of its own.
 # It has a bridge vmbr0 (10.77.1.1/24) and a sysfs of its own network namespace, without which liblxc finds no bridge.
+# Unlike a lab node, it has this machine's cgroup layout, and so the memory controller also where that is bound to v1.
 set -eu
-name=$1 directory=$2 root=/sys/fs/cgroup
-if [ "${3:-}" != inside ]; then
-    for hierarchy in "$root"/*/; do
-        own=$hierarchy/$name
-        mkdir -p "$own"
-        if [ -e "$own/cpuset.cpus" ]; then
-            cat "$hierarchy/cpuset.cpus" >"$own/cpuset.cpus"
-            cat "$hierarchy/cpuset.mems" >"$own/cpuset.mems"
-            echo 1 >"$own/cgroup.clone_children"
-        fi
-        echo $$ >"$own/cgroup.procs"
-    done
-    exec unshare --pid --mount --net --uts --ipc --cgroup --fork --kill-child bash "$0" "$name" "$directory" inside
-fi
+directory=$1
 mount --make-rprivate /
 mount -t proc proc /proc
-hierarchies=$(ls "$root")
+hierarchies=$(grep -E '^\S+ /sys/fs/cgroup\S* cgroup2? ' /proc/mounts)
+umount --lazy /sys
 mount -t sysfs sysfs /sys
-mount -t tmpfs -o mode=755 cgroup "$root"
-for hierarchy in $hierarchies; do
-    mkdir "$root/$hierarchy"
-    case $hierarchy in
-    unified) mount -t cgroup2 cgroup "$root/$hierarchy" ;;
-    systemd) mount -t cgroup -o none,name=systemd cgroup "$root/$hierarchy" ;;
-    *) mount -t cgroup -o "$hierarchy" cgroup "$root/$hierarchy" ;;
-    esac
-done
+mount -t tmpfs -o mode=755 cgroup /sys/fs/cgroup
+while read -r _ path type options _; do
+    mount --mkdir -t "$type" -o "$options" cgroup "$path"
+done <<<"$hierarchies"
 mount -t tmpfs -o mode=755 tmpfs /run
 ip link set lo up
 ip link add vmbr0 type bridge forward_delay 0

@@ -57,6 +57,7 @@ def test_node_is_isolated(lab: Lab) -> None:
     assert node.run(["cat", "/proc/1/comm"]).stdout.startswith("python")
     assert node.run(["ls", "/sys/class/net"]).stdout.split() == ["lo", "uplink", "vmbr0"]
     assert "kvorum-lab" not in node.run(["cat", "/proc/self/cgroup"]).stdout
+    assert node.run(["findmnt", "-rno", "TARGET,FSTYPE", "-t", "cgroup,cgroup2"]).stdout == "/sys/fs/cgroup cgroup2\n"
     listening = node.run(["ss", "-Hltn"]).stdout
     assert ":16509" not in listening and ":16514" not in listening, "libvirtd must not listen on TCP"
 

@@ -16,10 +16,11 @@ from typing import Any
 
 import pytest
 
+from lab import cgroups
+
 pytestmark = pytest.mark.cluster
 
 HERE = Path(__file__).parent
-CGROUPS = Path("/sys/fs/cgroup")
 CONFIG = "hostname: web\nostype: busybox\nmemory: 64\nswap: 0\n"
 
 
@@ -63,7 +64,11 @@ class Host:
         # Outside pytest's directory, so that unprivileged containers can access their files.
         self.directory = Path(tempfile.mkdtemp(prefix="kvlxc-"))
         self.directory.chmod(0o755)
-        command = ["bash", str(HERE / "lxc_node.sh"), self.name, str(self.directory)]
+        cgroups.make(self.name, has_leaf=True)
+        # Only an empty v2 cgroup can delegate controllers, so leave the root of the cgroup namespace once it exists.
+        command = ["unshare", "--pid", "--mount", "--net", "--uts", "--ipc", "--fork", "--kill-child"]
+        command = cgroups.wrap_command(self.name, [*command, "bash", str(HERE / "lxc_node.sh"), str(self.directory)])
+        command = cgroups.wrap_command(self.name, ["unshare", "--cgroup", *command], leaf=False)
         self._unshare = subprocess.Popen(command, stdin=subprocess.DEVNULL, start_new_session=True)
         wait_until((self.directory / "ready").exists, 10)
         children = Path(f"/proc/{self._unshare.pid}/task/{self._unshare.pid}/children").read_text().split()
@@ -73,9 +78,8 @@ class Host:
 
     def inside(self, argv: Sequence[str]) -> list[str]:
         """A command that runs on this host, in its namespaces and cgroups."""
-        enter = 'pid=$1 name=$2; shift 2; for h in /sys/fs/cgroup/*/; do echo $$ >"$h/$name/cgroup.procs"; done; '
-        enter += 'exec nsenter -t "$pid" -p -m -n -u -i -C -- "$@"'
-        return ["bash", "-c", enter, "_", str(self._init), self.name, *argv]
+        enter = ["nsenter", "-t", str(self._init), "-p", "-m", "-n", "-u", "-i", "-C", "--"]
+        return cgroups.wrap_command(self.name, [*enter, *argv])
 
     def run(self, *argv: str) -> str:
         return subprocess.run(self.inside(argv), check=True, capture_output=True, text=True, timeout=20).stdout
@@ -88,21 +92,13 @@ class Host:
         self.agent = Agent(self)
 
     def cgroups(self) -> list[Path]:
-        return [path for path in CGROUPS.glob(f"*/{self.name}/kvorum-*") if "lxc.pivot" not in path.name]
+        return [path for root in cgroups.existing(self.name) for path in root.glob("kvorum-*")]
 
     def down(self) -> None:
         os.kill(self._init, signal.SIGKILL)
         self._unshare.wait(10)
-        for root in CGROUPS.glob(f"*/{self.name}"):
-            wait_until(lambda root=root: removed(root), 10)
+        cgroups.destroy(self.name)
         shutil.rmtree(self.directory)
-
-
-def removed(cgroup: Path) -> bool:
-    for path, _, _ in os.walk(cgroup, topdown=False):
-        with contextlib.suppress(OSError):
-            Path(path).rmdir()
-    return not cgroup.exists()
 
 
 def wait_until(condition: Callable[[], Any], timeout_s: float) -> None:
@@ -186,12 +182,16 @@ def test_a_container_is_reached_over_the_bridge_at_its_address(host: Host, vmid:
         assert after[direction] - before[direction] >= 1000
 
 
-def test_memory_limit_is_enforced(host: Host, vmid: int) -> None:
-    host.agent.call("start", vmid, config=CONFIG.replace("memory: 64", "memory: 32"))
-    status, _ = host.agent.call("exec", vmid, argv=["/bin/dd", "if=/dev/zero", "of=/dev/null", "bs=60M", "count=1"])
-    assert status == 137
-    status, _ = host.agent.call("exec", vmid, argv=["/bin/dd", "if=/dev/zero", "of=/dev/null", "bs=1M", "count=1"])
-    assert status == 0
+def test_memory_limit_is_enforced_and_changes_live(host: Host, vmid: int) -> None:
+    def allocate(size: str) -> int:
+        argv = ["/bin/dd", "if=/dev/zero", "of=/dev/null", f"bs={size}", "count=1"]
+        return host.agent.call("exec", vmid, argv=argv)[0]
+
+    small, large = (CONFIG.replace("memory: 64", f"memory: {size}") for size in (32, 256))
+    host.agent.call("start", vmid, config=small)
+    assert (allocate("60M"), allocate("1M")) == (137, 0)
+    assert host.agent.call("apply_live", vmid, old=small, new=large, key="memory")
+    assert allocate("60M") == 0
 
 
 def test_a_container_shuts_down_when_asked(host: Host, vmid: int) -> None:
@@ -221,13 +221,9 @@ def test_stop_removes_cgroups_and_interfaces(host: Host, vmid: int) -> None:
     wait_until(lambda: f"veth{vmid}i0" not in host.run("ip", "-br", "link"), 5)
 
 
-def freezer_of(host: Host, vmid: int) -> Path:
-    return CGROUPS / "freezer" / host.name / f"kvorum-ct-{vmid}" / "freezer.state"
-
-
 def test_a_paused_container_is_seen_as_paused_and_can_be_stopped(host: Host, vmid: int) -> None:
     host.agent.call("start", vmid, config=CONFIG)
-    freezer_of(host, vmid).write_text("FROZEN")
+    cgroups.freeze(f"{host.name}/kvorum-ct-{vmid}")
     assert host.agent.call("observe", vmid)["state"] == "paused"
     with pytest.raises(Failed, match="is paused"):
         host.agent.call("shutdown", vmid, timeout_s=1)
@@ -237,15 +233,18 @@ def test_a_paused_container_is_seen_as_paused_and_can_be_stopped(host: Host, vmi
 
 def test_a_container_stays_usable_after_an_interrupted_freeze(host, vmid):
     host.agent.call("start", vmid, config=CONFIG)
-    # liblxc tells the monitor first, and then blocks on the pipe until it is killed.
+    # With cgroup v1, liblxc notifies the monitor first, and then blocks on the pipe until it is killed.
+    # With v2, the monitor itself freezes the container, so the freeze completes.
+    is_v1 = any("freezer" in hierarchy.controllers for hierarchy in cgroups.hierarchies())
     script = f"""
         mkfifo {host.directory}/pipe
-        for state in $(find /sys/fs/cgroup/freezer/kvorum-ct-{vmid} -name freezer.state); do
+        for state in $(find /sys/fs/cgroup -path '*/kvorum-ct-{vmid}/*' -name freezer.state); do
             mount --bind {host.directory}/pipe $state
         done
-        timeout --signal KILL 2 lxc-freeze -P {host.directory}/lxc {vmid} || lxc-info -P {host.directory}/lxc --state {vmid}
+        timeout --signal KILL 2 lxc-freeze -P {host.directory}/lxc {vmid} || true
+        lxc-info -P {host.directory}/lxc --state {vmid}
     """
-    assert "FREEZING" in host.run("unshare", "--mount", "sh", "-ec", script)
+    assert ("FREEZING" if is_v1 else "FROZEN") in host.run("unshare", "--mount", "sh", "-ec", script)
     host.agent.call("pause", vmid)
     assert host.agent.call("observe", vmid)["state"] == "paused"
     host.agent.call("resume", vmid)
@@ -264,7 +263,7 @@ def test_container_survives_agent_crash(host: Host, vmid: int) -> None:
 
 
 def monitor_of(host: Host, vmid: int) -> str:
-    return host.run("cat", f"/sys/fs/cgroup/pids/kvorum-lxc-{vmid}/cgroup.procs").strip()
+    return host.run("pgrep", "--full", rf"^\[lxc monitor\] .* {vmid}$").strip()
 
 
 def test_stuck_monitor_blocks_neither_observe_nor_stop(host: Host, vmid: int) -> None:

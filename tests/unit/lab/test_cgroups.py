@@ -34,11 +34,6 @@ def test_the_pure_layout_is_one_tree() -> None:
     assert parse_mounts(PURE) == (Hierarchy(Path("/sys/fs/cgroup"), is_v2=True),)
 
 
-def test_a_hierarchy_is_mounted_again_by_its_controllers() -> None:
-    options = [h.mount_options for h in parse_mounts(HYBRID)]
-    assert options[1:] == ["none,name=systemd", "cpu,cpuacct"]
-
-
 @pytest.fixture
 def group():
     name = f"kvorum-lab.unit{time.monotonic_ns()}.n1"
