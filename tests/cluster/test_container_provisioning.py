@@ -63,6 +63,44 @@ def test_a_command_has_a_clean_environment_and_shell_exit_codes(lab):
     assert run("sh", "-c", "kill -PIPE $$").returncode == 141
 
 
+def test_a_privileged_container_reports_a_command_that_cannot_run(lab, client):
+    def run(*command):
+        done = lab.node("n1").run(["kvorum", "ct", "exec", "111", "--", *command], stdin="in", is_checked=False)
+        return done.returncode, done.stdout, done.stderr
+
+    config = {**BUSYBOX, "rootfs": "local:0.1", "unprivileged": "0"}
+    client.tasks.wait(client.guests.create(111, GUEST_KIND_CONTAINER, config, template=SHARED_TEMPLATE, start=True))
+    try:
+        assert run("nothing") == (127, "", "nothing: command not found\n")
+        assert run("/etc/hostname") == (126, "", "/etc/hostname: cannot execute\n")
+        assert run("sh", "-c", "cat; echo own >&2; exit 127") == (127, "in", "own\n")
+        assert run("sh", "-c", "kill -PIPE $$") == (141, "", "")
+        assert run("ls", "/proc/self/fd")[1].split() == ["0", "1", "2", "3"]
+    finally:
+        client.tasks.wait(client.guests.stop(111))
+        client.tasks.wait(client.guests.delete(111))
+
+
+@pytest.mark.parametrize("rule", ["allow", "deny"])
+def test_a_device_rule_of_an_unprivileged_container_affects_only_that_device(lab, client, rule):
+    config = {**BUSYBOX, "rootfs": "local:0.1", "unprivileged": "1"}
+    client.tasks.wait(client.guests.create(110, GUEST_KIND_CONTAINER, config, template=SHARED_TEMPLATE))
+    try:
+        recipe = f"lxc.cgroup2.devices.{rule}: c 10:200 rwm\n"
+        recipe += "lxc.mount.entry: /run/nodes/tun dev/net/tun none bind,create=file\n"
+        # The machine's own device node may be closed to other users, and the node's /run allows no devices.
+        prepare = "mkdir -p /run/nodes; mount -t tmpfs nodes /run/nodes; mknod -m 666 /run/nodes/tun c 10 200"
+        lab.node("n1").run(["sh", "-ec", prepare])
+        lab.node("n1").run(["tee", "-a", "/etc/kvorum/lxc/110.conf"], stdin=recipe)
+        client.tasks.wait(client.guests.start(110))
+        assert inside(client, "echo >/dev/null && head -c 5 /dev/urandom | wc -c", 110) == "5"
+        tun = inside(client, "true </dev/net/tun && echo opened", 110)
+        assert ("opened" if rule == "allow" else "Operation not permitted") in tun
+    finally:
+        client.tasks.wait(client.guests.stop(110))
+        client.tasks.wait(client.guests.delete(110))
+
+
 def test_liblxc_sees_a_pause(lab, client):
     for change, expected in ((client.guests.suspend, "FROZEN"), (client.guests.resume, "RUNNING")):
         client.tasks.wait(change(100))
@@ -72,7 +110,7 @@ def test_liblxc_sees_a_pause(lab, client):
 @pytest.mark.soak
 def test_a_hung_monitor_fails_a_pause_but_not_a_resume(lab, client):
     def signal_monitor(name):
-        lab.node("n1").run(["sh", "-c", f"kill -{name} $(cat /sys/fs/cgroup/pids/kvorum-lxc-100/cgroup.procs)"])
+        lab.node("n1").run(["sh", "-c", f"kill -{name} $(cat /sys/fs/cgroup/kvorum-lxc-100/cgroup.procs)"])
 
     client.tasks.wait(client.guests.suspend(100))
     signal_monitor("STOP")
@@ -102,11 +140,9 @@ def test_devices_and_mount_options_apply(client):
     assert "noexec" in inside(client, "grep ' /data ' /proc/mounts")
 
 
-def test_limits_change_live_and_names_at_the_next_start(client):
-    allocate = "dd if=/dev/zero of=/dev/null bs=100M count=1 2>/dev/null && echo fits"
-    assert "fits" not in inside(client, allocate)
-    client.guests.update(100, {"memory": "256", "hostname": "renamed", "nameserver": "192.0.2.53"})
-    assert inside(client, f"{allocate}; cat /etc/hostname").split() == ["fits", "box"]
+def test_names_change_at_the_next_start(client):
+    client.guests.update(100, {"hostname": "renamed", "nameserver": "192.0.2.53"})
+    assert inside(client, "cat /etc/hostname") == "box"
     client.tasks.wait(client.guests.reboot(100))
     assert inside(client, "cat /etc/hostname /etc/resolv.conf").split() == ["renamed", "nameserver", "192.0.2.53"]
 

@@ -18,6 +18,11 @@ def test_debian_container_is_confined_and_has_no_failed_units(host):
         "ssh-public-keys": key,
     }
     with guests.container(host, 150, **options) as container:
+        host.finish(container.status.stop.post())
+        # The usual recipe for a VPN must not take the other devices away.
+        host.run("echo 'lxc.cgroup2.devices.allow: c 10:200 rwm' >>/etc/kvorum/lxc/150.conf")
+        host.run("echo 'lxc.mount.entry: /dev/net/tun dev/net/tun none bind,create=file' >>/etc/kvorum/lxc/150.conf")
+        host.finish(container.status.start.post())
         ssh = (
             "ssh -i /root/ct-key -oBatchMode=yes -oStrictHostKeyChecking=no -oUserKnownHostsFile=/dev/null 10.78.0.150"
         )
@@ -25,6 +30,7 @@ def test_debian_container_is_confined_and_has_no_failed_units(host):
         assert host.run(f"{ssh} systemctl --failed --no-legend") == ""
         profile = host.run("cat /proc/$(lxc-info -n 150 -pH)/attr/current")
         assert "(enforce)" in profile
+        assert host.run(f"{ssh} 'true </dev/net/tun && head -c 5 /dev/urandom | wc -c'") == "5"
         container.config.put(memory=384, cores=1)
         assert host.run(f"{ssh} 'head -1 /proc/meminfo; nproc'").split() == ["MemTotal:", "393216", "kB", "1"]
         host.finish(container.resize.put(disk="rootfs", size="2G"))

@@ -30,6 +30,8 @@ def confinement_lines(config: GuestConfig, id_map: IdMap, includes: Path, *, has
     lines, rules = [], []
     if is_unprivileged(config):
         lines.append(f"lxc.include = {includes}/userns.conf")
+        # userns.conf empties the device rules, so a raw rule would otherwise become the whole allow list.
+        lines.append("lxc.cgroup2.devices.allow = a")
         if "lxc.idmap" not in config:
             lines += [f"lxc.idmap = {kind} 0 {id_map.first} {id_map.count}" for kind in "ug"]
         if not writable_sys:

@@ -159,7 +159,7 @@ def test_limits_unsupported_by_host_are_omitted() -> None:
         guest(FULL, Volume("mp0", DirectorySource(Path("/x")), "subvol")), LxcHost(v1_controllers=frozenset())
     )
     assert "lxc.cgroup.memory" not in text
-    assert "lxc.cgroup2." not in text
+    assert "lxc.cgroup2." not in text.replace("lxc.cgroup2.devices.", "")
     text = lxc_config(guest("memory: 64"), replace(V1, counts_swap=False))
     assert "memsw" not in text
 
