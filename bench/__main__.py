@@ -15,7 +15,7 @@ def main() -> int:
     lab("up", "--nodes", "3")
     try:
         files = [f"{name}={path}" for name, path in PLACES.items()]
-        lab("exec", "n1", "--", sys.executable, "-m", "bench.files", *files)
+        lab("exec", "n1", "--", sys.executable, "-Pm", "bench.files", *files)
     finally:
         lab("down")
     print(

@@ -71,7 +71,7 @@ class CpuLoad:
 
     def _adjust(self, count: int) -> None:
         while len(self._busy) < count:
-            command = ["setpriv", "--pdeathsig", "KILL", sys.executable, "-S", "-c", "while True: pass"]
+            command = ["setpriv", "--pdeathsig", "KILL", sys.executable, "-SPc", "while True: pass"]
             self._busy.append(subprocess.Popen(command))
         while len(self._busy) > max(0, count):
             process = self._busy.pop()

@@ -91,7 +91,7 @@ def _until_started(client: kvorum.Client) -> None:
 
 
 def written(node: Node) -> dict[str, int]:
-    found: dict[str, int] = json.loads(node.run([sys.executable, "-c", _IO_SCRIPT, *UNITS]).stdout)
+    found: dict[str, int] = json.loads(node.run([sys.executable, "-Pc", _IO_SCRIPT, *UNITS]).stdout)
     return found
 
 

@@ -87,7 +87,7 @@ class Node:
 
     def start(self) -> None:
         # Make the daemon exit and unmount if the benchmark is killed.
-        command = ["setpriv", "--pdeathsig", "TERM", sys.executable, "-m", self._module, "--mount", str(self.mount)]
+        command = ["setpriv", "--pdeathsig", "TERM", sys.executable, "-Pm", self._module, "--mount", str(self.mount)]
         command += ["--state-dir", str(self.directory / "state"), "--run-dir", str(self.directory / "run")]
         with self.log_file.open("ab") as log:
             self._process = subprocess.Popen(

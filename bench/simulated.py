@@ -20,7 +20,7 @@ from kvorum.v1 import replica_pb2
 def program(module: str, *arguments: str) -> list[str]:
     """Return the command that runs a bench module on a lab node, where this package is not on the Python path."""
     root = Path(__file__).resolve().parent.parent
-    return ["env", f"PYTHONPATH={root}", sys.executable, "-m", module, *arguments]
+    return ["env", f"PYTHONPATH={root}", sys.executable, "-Pm", module, *arguments]
 
 
 def name(number: int) -> str:

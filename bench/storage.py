@@ -180,7 +180,7 @@ def main() -> None:
     if os.getpid() != 1:
         with tempfile.TemporaryDirectory() as directory:
             private = ["unshare", "-mnp", "--mount-proc", "--kill-child"]
-            sys.exit(subprocess.call([*private, sys.executable, "-m", "bench.storage", directory, *sys.argv[1:]]))
+            sys.exit(subprocess.call([*private, sys.executable, "-Pm", "bench.storage", directory, *sys.argv[1:]]))
     root = Path(sys.argv[1])
     os.chdir(root)
     os.environ["CEPH_CONF"] = str(root / "ceph/ceph.conf")

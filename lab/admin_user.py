@@ -41,7 +41,7 @@ class AdminCredentials(msgspec.Struct, frozen=True, kw_only=True):
 
 def make(node: Node) -> AdminCredentials:
     """Create the administrator account through the node and return its credentials. Raises CommandFailed."""
-    done = node.run([sys.executable, "-m", "lab.admin_user"])
+    done = node.run([sys.executable, "-Pm", "lab.admin_user"])
     return msgspec.json.decode(done.stdout, type=AdminCredentials)
 
 

@@ -53,7 +53,7 @@ def publish(node: NodeLayout, port: int, *, local_port: int = 0) -> Published:
             ) from error
         listener.listen(64)
         host, bound = listener.getsockname()
-        command = [sys.executable, "-m", "lab.relay", str(layout.base), layout.name, node.name, str(port)]
+        command = [sys.executable, "-Pm", "lab.relay", str(layout.base), layout.name, node.name, str(port)]
         pid = processes.spawn_detached(
             cgroups.wrap_command(layout.relay_cgroup, command, leaf=False),
             environment={"PATH": os.defpath, "KVORUM_LAB": layout.name, "PYTHONPATH": _packages()},

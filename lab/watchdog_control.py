@@ -17,7 +17,7 @@ def ensure(layout: LabLayout) -> None:
     if is_on(layout):
         return
     cgroups.make(layout.watchdog_cgroup, has_leaf=False)
-    command = [sys.executable, "-m", "lab.watchdog", str(layout.base), layout.name]
+    command = [sys.executable, "-Pm", "lab.watchdog", str(layout.base), layout.name]
     environment = {
         "PATH": os.environ.get("PATH", os.defpath),
         "KVORUM_LAB": layout.name,

@@ -100,6 +100,12 @@ def test_no_shell_calls_or_todo_markers(pattern) -> None:
     assert [name(path) for path in SOURCES if re.search(pattern, path.read_text())] == []
 
 
+def test_python_subprocesses_do_not_import_from_their_working_directory() -> None:
+    """A checkout named `kvorum` in root's home directory would replace the package, and any other file could run."""
+    unsafe = re.compile(r'(sys\.executable|\bpython),\s*("-[^"IP]*",\s*)*"-[^"IP]*[mc]"')
+    assert [name(path) for path in SOURCES if unsafe.search(path.read_text())] == []
+
+
 def imports(path):
     for node in ast.walk(tree(path)):
         if isinstance(node, ast.Import):

@@ -76,7 +76,7 @@ def reexec() -> None:
     with suppress(OSError):
         # Workers forked at startup must not inherit real-time priority.
         os.sched_setscheduler(0, os.SCHED_OTHER, os.sched_param(0))
-    os.execv(sys.executable, [sys.executable, "-m", "ha.keeper.main"])  # noqa: S606
+    os.execv(sys.executable, [sys.executable, "-Pm", "ha.keeper.main"])  # noqa: S606
 
 
 def wait_for_identity() -> str:

@@ -235,7 +235,7 @@ class Reader:
             return
         if self._process is None or self._process.returncode is not None:
             self._process = await asyncio.create_subprocess_exec(
-                sys.executable, "-m", "ha.slot.reader", stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE
+                sys.executable, "-Pm", "ha.slot.reader", stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE
             )
         assert self._process.stdin is not None
         assert self._process.stdout is not None
