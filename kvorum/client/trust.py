@@ -20,8 +20,20 @@ TIMEOUT_S = 10.0
 
 
 def fingerprint_of(ca: str) -> str:
-    """Return a certificate's SHA-256 fingerprint as hex, like `openssl x509` but without colons. Raises ValueError."""
-    return hashlib.sha256(ssl.PEM_cert_to_DER_cert(ca)).hexdigest()
+    """Return the first certificate's SHA-256 fingerprint, like `openssl x509` but without colons. Raises ValueError."""
+    return hashlib.sha256(_first_certificate(ca)).hexdigest()
+
+
+def _first_certificate(bundle: str) -> bytes:
+    """Return the first certificate of a PEM bundle as DER. Raises ValueError."""
+    # Imported here, because most clients never need it and it slows their start.
+    from cryptography import x509
+    from cryptography.hazmat.primitives.serialization import Encoding
+
+    try:
+        return x509.load_pem_x509_certificates(bundle.encode())[0].public_bytes(Encoding.DER)
+    except (ValueError, x509.InvalidVersion) as error:
+        raise ValueError("expected an X.509 certificate in PEM format") from error
 
 
 def parse_fingerprint(text: str) -> str:
@@ -70,7 +82,7 @@ def _single_certificate(ca: str, address: str) -> str:
     gRPC trusts every certificate in a PEM bundle, including one that an attacker appended to the real CA.
     """
     try:
-        return ssl.DER_cert_to_PEM_cert(ssl.PEM_cert_to_DER_cert(ca))
+        return ssl.DER_cert_to_PEM_cert(_first_certificate(ca))
     except ValueError as error:
         raise Unreachable(
             f"{address} returned an invalid CA certificate",

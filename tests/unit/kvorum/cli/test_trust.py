@@ -1,6 +1,7 @@
 """CA fingerprint pinning protects against a man in the middle."""
 
 import datetime
+import itertools
 import uuid
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -34,12 +35,11 @@ class Thief(ClusterServiceServicer, AccessServiceServicer):
         return access_pb2.VerifyResponse(user="root@pam")
 
 
-@pytest.fixture
-def right_ca() -> bytes:
-    """Return a CA whose base64 ends in `=` (two in three do), so that decoding ignores whatever follows."""
-    while b"=\n-----END" not in (ca := make_authority("home", now=NOW).certificate):
-        pass
-    return ca
+@pytest.fixture(params=["padded", "unpadded"])
+def right_ca(request) -> bytes:
+    """Return a CA whose base64 does or does not end in `=`, where a lenient decoder stops."""
+    candidates = (make_authority(name, now=NOW).certificate for name in itertools.cycle(("a", "ab", "abc")))
+    return next(ca for ca in candidates if (b"=\n-----END" in ca) == (request.param == "padded"))
 
 
 @pytest.fixture
