@@ -1,4 +1,5 @@
 #!/bin/busybox sh
+# shellcheck shell=dash
 # PID 1 of the Linux test guest. Settings come from the kernel's command line:
 #   kv.name=NAME kv.ip=ADDRESS/LENGTH kv.gw=ADDRESS   network, static
 #   kv.stamp=/dev/sda    write the counter's line to block 1 of that disk each second
@@ -11,9 +12,11 @@
 /bin/busybox mount -t tmpfs run /run
 export PATH=/bin
 console=/dev/ttyS0
+# shellcheck disable=SC2013 # the file lists words
 for module in $(cat /modules.order); do insmod "/lib/$module.ko" 2>/dev/null; done
 
 setting() {
+    # shellcheck disable=SC2013 # the file lists words
     for word in $(cat /proc/cmdline); do
         case $word in "kv.$1="*) echo "${word#*=}" ;; esac
     done

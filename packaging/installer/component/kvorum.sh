@@ -1,4 +1,6 @@
+# shellcheck shell=sh
 # Shared by Kvorum's steps in Debian's installer.
+# shellcheck source=/dev/null
 . /usr/share/debconf/confmodule
 
 # Runs kvorum_installer inside the prepared system, which has Python and the disk tools. It gets copies of the files
