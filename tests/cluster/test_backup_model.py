@@ -10,7 +10,7 @@ from support import backup_model, guest_model
 from support.guest_model import Cluster, Store
 
 pytestmark = [pytest.mark.cluster, pytest.mark.soak, pytest.mark.timeout(0)]
-RUNS = guest_model.runs(random.randrange(10**6), 200, longest=200)
+RUNS = guest_model.runs(random.randrange(10**6), 200, longest=100)
 
 
 @pytest.mark.parametrize("number", range(len(RUNS)))

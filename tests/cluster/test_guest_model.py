@@ -70,10 +70,11 @@ def test_a_long_run(cluster, number):
 @pytest.mark.soak
 @pytest.mark.timeout(0)
 @pytest.mark.skipif("bookworm" not in Path("/etc/os-release").read_text(), reason="Debian 13's own QEMU is version 10")
-def test_with_qemu_10():
-    tests = [f"{__file__}::{test.__name__}" for test in (test_a_long_run, test_disks_in_io_threads_move_and_migrate)]
+@pytest.mark.parametrize("number", [*range(len(LONG_RUNS)), "iothreads"])
+def test_with_qemu_10(number):
+    test = "test_disks_in_io_threads_move_and_migrate" if number == "iothreads" else f"test_a_long_run[{number}]"
     tool = Path(__file__).parents[2] / "tools/with-backported-qemu"
-    subprocess.run([tool, sys.executable, "-m", "pytest", "--soak", "-s", *tests], check=True)
+    subprocess.run([tool, sys.executable, "-m", "pytest", "--soak", "-s", f"{__file__}::{test}"], check=True)
 
 
 @pytest.mark.soak

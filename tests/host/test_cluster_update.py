@@ -112,8 +112,10 @@ def failed_updates(host):
     return [one["cause"] for one in host.api.cluster.health.get()["problems"] if one["kind"] == "update-failed"]
 
 
-def test_update_stops_at_a_broken_package_and_finishes_after_the_repair(hosts, new_version, storage_of_n2):
-    n1, n2, n3 = hosts
+@pytest.fixture
+def places(hosts, new_version, storage_of_n2):
+    """Run guests that can move on n1 and guests that cannot on n2, where a package is broken. Return their hosts."""
+    n1, n2, _ = hosts
     with (
         guests.vm(n1, HA_VM, nfs.add_storage(hosts)),
         guests.vm(n1, LOCAL_VM),
@@ -121,43 +123,72 @@ def test_update_stops_at_a_broken_package_and_finishes_after_the_repair(hosts, n
         guests.container(n2, CONTAINER, rootfs="local:0"),
     ):
         guests.add_to_ha(n1, f"vm:{HA_VM}")
-        places = {HA_VM: n1, LOCAL_VM: n1, PINNED_VM: n2, CONTAINER: n2}
-        boots = {vmid: guests.boot_id(host, vmid) for vmid, host in places.items()}
-        earlier, agent = reboots_since(hosts, [0, 0, 0]), n2.run(AGENT_ID)
         n2.run("touch /etc/update-test-broken")
-
         expected = {HA_VM: "migrate", LOCAL_VM: "migrate", PINNED_VM: "blocked", CONTAINER: "blocked"}
         wait_for(lambda: planned_actions(n1) == expected, "n2 to accept HA guests")
-        with pytest.raises(ResourceException, match=f"guest {PINNED_VM} cannot move"):
-            n1.api.cluster.update.post(reboot="always")
+        yield {HA_VM: n1, LOCAL_VM: n1, PINNED_VM: n2, CONTAINER: n2}
 
-        n1.api.cluster.update.post()
-        update = follow(n1)
-        assert update["state"] == "failed", update
-        assert update["error"].startswith("n2, step upgrade: apt-get failed: error processing package update-test")
-        assert [node["step"] for node in update["nodes"]] == ["done", "upgrade", "pending"]
-        assert reboots_since(hosts, earlier) == [1, 0, 0]
-        assert n2.run(AGENT_ID) != agent
-        assert {vmid: guests.boot_id(host, vmid) for vmid, host in places.items()} == boots
-        assert "update-test" in wait_for(lambda: failed_updates(n1), "the health problem")[0]
-        log = n1.api.nodes("n2")("update-log").get()["text"]
-        assert "Setting up kvorum" in log and "HA is armed again" in log
 
-        n2.run("rm /etc/update-test-broken")
-        n1.api.cluster.update.resume.post(**{"stop-guests": 1})
-        update = follow(n1)
-        assert update["state"] == "finished", update
-        assert [(node["rebooted"], node["remarks"]) for node in update["nodes"]] == [(1, [])] * 3
-        kept = {vmid for vmid, host in places.items() if guests.boot_id(host, vmid) == boots[vmid]}
-        assert kept == {HA_VM, LOCAL_VM}
-        assert reboots_since(hosts, earlier) == [1, 1, 1]
-        for host in hosts:
-            assert (kvorum_version(host), host.run("cat /etc/update-test")) == (new_version, "edited")
-            assert host.run("dpkg --audit; systemctl --failed --no-legend") == ""
-        assert not any(node["maintenance"] for node in n1.api.cluster.ha.status.details.get()["nodes"])
-        wait_for(lambda: not failed_updates(n1), "the end of the health problem")
+def boot_ids(places):
+    return {vmid: guests.boot_id(host, vmid) for vmid, host in places.items()}
 
-        # One node, without a reboot, from the command line.
-        n1.run("dpkg --force-confold --install /srv/repository/update-test_1.deb")
-        output = n3.run("kvorum --timeout 120 cluster update --node n1 --reboot never --yes")
-        assert "needs a reboot" in output and f"old QEMU in VMs {HA_VM}, {LOCAL_VM}" in output
+
+def assert_is_updated(host, version):
+    assert (kvorum_version(host), host.run("cat /etc/update-test")) == (version, "edited")
+    assert host.run("dpkg --audit; systemctl --failed --no-legend") == ""
+
+
+def any_in_maintenance(host):
+    return any(node["maintenance"] for node in host.api.cluster.ha.status.details.get()["nodes"])
+
+
+def test_update_reboots_a_node_and_stops_at_a_broken_package(hosts, new_version, places):
+    n1, n2, n3 = hosts
+    boots = boot_ids(places)
+    earlier = reboots_since(hosts, [0, 0, 0])
+    agent = n2.run(AGENT_ID)
+    with pytest.raises(ResourceException, match=f"guest {PINNED_VM} cannot move"):
+        n1.api.cluster.update.post(reboot="always")
+
+    n1.api.cluster.update.post()
+    update = follow(n1)
+    assert update["state"] == "failed", update
+    assert update["error"].startswith("n2, step upgrade: apt-get failed: error processing package update-test")
+    assert [node["step"] for node in update["nodes"]] == ["done", "upgrade", "pending"]
+    assert (update["nodes"][0]["rebooted"], update["nodes"][0]["remarks"]) == (1, [])
+    assert reboots_since(hosts, earlier) == [1, 0, 0]
+    assert n2.run(AGENT_ID) != agent
+    assert boot_ids(places) == boots
+    assert_is_updated(n1, new_version)
+    assert not any_in_maintenance(n1)
+    log = n1.api.nodes("n2")("update-log").get()["text"]
+    assert "Setting up kvorum" in log and "HA is armed again" in log
+    n1.api.cluster.update.cancel.post(force=1)
+    assert follow(n1)["state"] == "cancelled"
+
+    # One node, without a reboot, from the command line.
+    n1.run("dpkg --force-confold --install /srv/repository/update-test_1.deb")
+    output = n3.run("kvorum --timeout 120 cluster update --node n1 --reboot never --yes")
+    assert "needs a reboot" in output and f"old QEMU in VMs {HA_VM}, {LOCAL_VM}" in output
+
+
+def test_failed_update_finishes_after_the_repair(hosts, new_version, places):
+    n1, n2, n3 = hosts
+    boots = boot_ids(places)
+    earlier = reboots_since(hosts, [0, 0, 0])
+    n1.api.cluster.update.post(nodes="n2,n3")
+    update = follow(n1)
+    assert (update["state"], [node["step"] for node in update["nodes"]]) == ("failed", ["upgrade", "pending"]), update
+    assert "update-test" in wait_for(lambda: failed_updates(n1), "the health problem")[0]
+
+    n2.run("rm /etc/update-test-broken")
+    n1.api.cluster.update.resume.post(**{"stop-guests": 1})
+    update = follow(n1)
+    assert update["state"] == "finished", update
+    assert [(node["rebooted"], node["remarks"]) for node in update["nodes"]] == [(1, [])] * 2
+    assert {vmid for vmid, boot in boot_ids(places).items() if boot == boots[vmid]} == {HA_VM, LOCAL_VM}
+    assert reboots_since(hosts, earlier) == [0, 1, 1]
+    for host in (n2, n3):
+        assert_is_updated(host, new_version)
+    assert not any_in_maintenance(n1)
+    wait_for(lambda: not failed_updates(n1), "the end of the health problem")
