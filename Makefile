@@ -14,7 +14,7 @@ STAMP := $(VENV)/.stamps
 TIERS ?= $(wildcard ../shared/pve-api/tiers.json)
 SCHEMA ?= $(firstword $(wildcard ../shared/pve-api/pve-api-*.json))
 
-.PHONY: soak upgrade scenarios help demo test test-store test-ha test-api fuzz-api check dev proto bench bench-ha bench-store bench-api sim sim-ha fault fault-ha clean system
+.PHONY: soak soak-sim-ha upgrade scenarios help demo test test-store test-ha test-api fuzz-api check dev proto bench bench-ha bench-store bench-api sim sim-ha fault fault-ha clean system
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*## /\t/' | expand -t 17
@@ -40,11 +40,15 @@ endif
 soak: $(STAMP)/dev ## run the slow tests, the property tests with new seeds, and 25 minutes of HA simulation
 	@tools/system-setup images guestfs
 	$(BIN)/python -m pytest --leaves-nothing --soak -m "soak or hypothesis" $(ARGS)
-	$(if $(ARGS),,$(MAKE) sim-ha SEEDS=10000 MINUTES=25)
+	$(if $(ARGS),,$(MAKE) soak-sim-ha)
 
-check: $(STAMP)/dev $(STAMP)/buf ## check formatting, lint, types, import contracts, protos and the Vagrantfile
+soak-sim-ha:
+	$(MAKE) sim-ha SEEDS=10000 MINUTES=25
+
+check: $(STAMP)/dev $(STAMP)/buf ## check formatting, lint, shell scripts, types, import contracts, protos and the Vagrantfile
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
+	tools/check-shell
 	$(BIN)/mypy
 	$(BIN)/lint-imports
 	.tools/node_modules/.bin/buf lint proto
