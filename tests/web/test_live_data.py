@@ -68,3 +68,20 @@ def test_a_default_does_not_replace_a_choice_made_as_the_list_loads(ui, configs)
     ui.wait_until_loaded()
     ui.page.evaluate("new Promise(resolve => requestAnimationFrame(() => setTimeout(resolve, 200)))")
     assert ui.field("Attach as").input_value() == "virtio0"
+
+
+def test_a_member_that_was_briefly_offline_is_shown_online_again_without_an_event(ui, api):
+    def status(route):
+        route.fulfill(json={"success": 1, "data": [row | changes for row in rows]})
+
+    rows = api.cluster.status.get()
+    changes = {"online": 0}
+    ui.page.route("**/events?*", lambda route: route.fulfill(status=204))
+    ui.page.route("**/cluster/status", status)
+    ui.go("datacenter/cluster")
+    ui.page.reload()
+    ui.main = ui.main.get_by_role("region", name="Members")
+    expect(ui.row("n1")).to_contain_text("Offline")
+    ui.page.wait_for_timeout(1500)  # until the reloads that follow a page load are over
+    changes.clear()
+    expect(ui.row("n1")).to_contain_text("Online", timeout=20_000)

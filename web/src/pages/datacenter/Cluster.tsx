@@ -79,7 +79,8 @@ function CpuBaseline() {
 }
 
 export default function Cluster() {
-  const { data, error } = useApi<Result<"/cluster/status">>("/cluster/status");
+  // A short outage, as in a rename, can be seen here although it causes no event.
+  const { data, error } = useApi<Result<"/cluster/status">>("/cluster/status", undefined, { pollMs: 5000 });
   const version = useApi<Result<"/nodes/{node}/status">>(
     data ? `/nodes/${data.find(({ local }) => local)?.name}/status` : null,
     {},

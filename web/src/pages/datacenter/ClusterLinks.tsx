@@ -34,7 +34,7 @@ function editLink(number: number, rows: Link[]) {
 }
 
 export function ClusterLinks() {
-  const query = useApi<Link[]>(PATH);
+  const query = useApi<Link[]>(PATH, undefined, { pollMs: 5000 });
   const rows = query.data ?? [];
   const free = NUMBERS.find((number) => rows.every(({ link }) => link !== number));
   const disabled = needsRoot();
