@@ -37,7 +37,8 @@ def evaluate(facts: Facts) -> list[Check]:
     checks = [_memory, _disk, _time, _services, _ports, _permissions, _quorum, _versions]
     if _runs_guests(facts):
         checks = [_virtualization, _kvm, _iommu, _bridge, _other_firewalls, _watchdog, _hypervisors, *checks]
-    return [*(check(facts) for check in checks), *_firewall_rules(facts), *_links(facts), *_certificates(facts)]
+    optional = [_cgroups, _firewall_rules, _links, _certificates]
+    return [*(check(facts) for check in checks), *(found for check in optional for found in check(facts))]
 
 
 def _runs_guests(facts: Facts) -> bool:
@@ -66,6 +67,14 @@ def _iommu(facts: Facts) -> Check:
         return Check("iommu", "ok", f"{facts.iommu_groups} groups")
     fix = "enable VT-d or AMD-Vi in the firmware; on Intel, add intel_iommu=on to the kernel command line"
     return Check("iommu", "warning", "disabled; needed only for PCI passthrough", fix)
+
+
+def _cgroups(facts: Facts) -> list[Check]:
+    if not facts.missing_controllers or not _runs_guests(facts):
+        return []
+    message = f"no {', '.join(facts.missing_controllers)} controller, so containers run without those limits"
+    fix = "boot with cgroup v2 only, and without cgroup_disable on the kernel command line"
+    return [Check("cgroups", "warning", message, fix)]
 
 
 def _memory(facts: Facts) -> Check:

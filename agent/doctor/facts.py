@@ -19,6 +19,7 @@ from agent.host import facts as host_facts
 from agent.host.commands import run
 from agent.host.paths import Paths
 from agent.hypervisors.kvm import accel
+from agent.hypervisors.lxc import cgroups
 from agent.membership.peers import host_port, secure_channel
 from agent.membership.view import Member, Membership, MembershipView
 from agent.pki import certificates, key_files
@@ -48,6 +49,8 @@ class Facts:
     # None while the host is too busy to test it.
     kvm_works: bool | None = False
     iommu_groups: int = 0
+    # The cgroup controllers that containers need for their limits, and that this host lacks.
+    missing_controllers: list[str] = field(default_factory=list)
     memory_bytes: int = 0
     # Capacity of this host's ZFS pools and Ceph OSDs.
     pooled_bytes: int = 0
@@ -94,11 +97,13 @@ def _read_host(paths: Paths) -> Facts:
     sockets = {"kvorum-clusterfs": paths.clusterfs_socket, "kvorum-agent": paths.socket, "libvirtd": LIBVIRT_SOCKET}
     locks = {"kvorum-keeper": paths.keeper / "lock", "kvorum-ha": paths.keeper / "ha.lock"}
     device, unusable = Devices().choose()
+    layout = cgroups.read_layout()
     facts = Facts(
         now=datetime.now(UTC),
         cpu_flags=frozenset(flags[1].split() if flags else ()),
         has_kvm_device=Path("/dev/kvm").exists(),
         iommu_groups=len(list(Path("/sys/kernel/iommu_groups").glob("*"))),
+        missing_controllers=sorted({"cpu", "cpuset", "memory"} - layout.v1.keys() - layout.v2_controllers),
         memory_bytes=os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),
         pooled_bytes=sum(_device_bytes(link) for link in Path("/var/lib/ceph").glob("*/*/block")),
         free_disk_bytes=shutil.disk_usage(next(path for path in paths.identity.parents if path.exists())).free,

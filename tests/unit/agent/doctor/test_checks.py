@@ -34,6 +34,7 @@ HEALTHY = Facts(
         ({"kvm_works": False}, "kvm", "warning"),
         ({"kvm_works": None}, "kvm", "warning"),
         ({"iommu_groups": 0}, "iommu", "warning"),
+        ({"missing_controllers": ["memory"]}, "cgroups", "warning"),
         ({"memory_bytes": GB // 2}, "memory", "failure"),
         ({"pooled_bytes": 3 * TB}, "memory", "warning"),
         ({"free_disk_bytes": 0}, "disk", "failure"),
