@@ -10,7 +10,9 @@ import subprocess
 import tarfile
 from contextlib import contextmanager
 
-from upgrade.release import DATA, is_serving
+from upgrade import recorded_state
+from upgrade.recorded_guests import NEVER, shell, write_marks
+from upgrade.release import DATA, is_serving, since
 
 from agent.membership.core import CA_CERTIFICATE, CA_KEY
 from agent.pki import certificates, key_files
@@ -22,8 +24,6 @@ from lab.images import container
 from cluster.guest_lab import BUSYBOX, beat_after, client_of, micro, until
 from support import fake_zfs
 
-# No job may become due by itself, whenever the archive is opened.
-NEVER = "2099-01-01"
 CLUSTER_RULES = (
     b"[OPTIONS]\nenable: 1\n\n[IPSET office]\n10.10.0.0/24\n\n[group web]\nIN HTTP(ACCEPT) -source +office\n"
 )
@@ -31,22 +31,6 @@ GUEST_RULES = b"[OPTIONS]\nenable: 1\n\n[RULES]\nGROUP web\n"
 NODE_DIRECTORIES = ("disk/var/lib/kvorum", "disk/var/lib/vz")
 # Certificates expire, and the lab provides the images.
 LEFT_OUT = ("var/lib/kvorum/pki", "var/lib/kvorum/gateway", "template/cache", "shared/images")
-
-
-def shell(node, script, *arguments):
-    return node.run(["sh", "-ec", script, "sh", *map(str, arguments)], timeout_s=120).stdout.strip()
-
-
-def path_of(client, vmid, key):
-    """Return the path of a guest's volume on the storage `local`."""
-    return "/var/lib/vz/images/" + client.guests.get(vmid).config[key].split(",")[0].removeprefix("local:")
-
-
-def write_marks(node, client, mark):
-    """Write a byte to the data disks of VM 100, and its value to a file of container 101."""
-    for key, image_format in (("scsi1", "qcow2"), ("scsi2", "raw")):
-        node.run(["qemu-io", "-f", image_format, "-c", f"write -P {mark} 0 64k", path_of(client, 100, key)])
-    shell(node, 'cd "$1"; echo $2 >mark; chown 100012:100034 mark', path_of(client, 101, "rootfs"), mark)
 
 
 def add_guests(lab, client):
@@ -114,6 +98,8 @@ def record(release):
             client.firewall.update("guests/101", GUEST_RULES, expected_version=0)
             add_snapshots_and_backups(n1, client)
             add_replication(lab, client)
+            if release in since("0.3.0"):
+                recorded_state.add_all(release, lab, client)
         for node in lab.nodes:
             node.stop_unit("agent")
         for node in lab.nodes:

@@ -62,7 +62,9 @@ class Release:
     def run(self, code, *arguments):
         """Run Python code under the release and return its output."""
         self.install()
-        return subprocess.check_output([self.home / "bin/python", "-P", "-c", code, *map(str, arguments)], text=True)
+        # A released lab imports its nodes' init from the working directory, if it is there.
+        command = [self.home / "bin/python", "-P", "-c", code, *map(str, arguments)]
+        return subprocess.check_output(command, cwd=self.home, text=True)
 
     @contextmanager
     def lab(self, nodes):
@@ -83,6 +85,11 @@ def write_metadata(source, directory):
 
 
 RELEASES = [Release(*line.split()) for line in (ROOT / "tools/releases").read_text().splitlines()]
+
+
+def since(version):
+    """Return a release and all later ones."""
+    return RELEASES[[one.version for one in RELEASES].index(version) :]
 
 
 def populate(node):
@@ -119,3 +126,12 @@ def upgrade(node):
     for unit in ("clusterfs", "agent", "keeper", "ha"):
         node.restart(unit)
         node.wait_ready([unit])
+
+
+def lost(released, current, path=""):
+    """Return the paths at which a released JSON value is missing or different. New fields are allowed."""
+    if isinstance(released, list) and isinstance(current, list) and len(released) == len(current):
+        return lost(dict(enumerate(released)), dict(enumerate(current)), path)
+    if isinstance(released, dict) and isinstance(current, dict):
+        return [found for key, value in released.items() for found in lost(value, current.get(key), f"{path}/{key}")]
+    return [] if released == current else [f"{path}: {released!r} is now {current!r}"]

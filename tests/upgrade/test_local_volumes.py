@@ -3,7 +3,7 @@
 import random
 
 import pytest
-from upgrade.release import RELEASES, is_serving, upgrade
+from upgrade.release import is_serving, since, upgrade
 
 from kvorum.config.sizes import MIB
 from kvorum.v1.guest_pb2 import GUEST_KIND_CONTAINER, GUEST_KIND_VM
@@ -18,7 +18,7 @@ VM = {"memory": "16", "vga": "none", "virtio0": "local:2M,format=qcow2", "virtio
 CONTAINER = {**BUSYBOX, "rootfs": "local:0,format=subvol", "mp0": "local:16M,format=raw,mp=/mp0"}
 
 
-@pytest.mark.parametrize("release", RELEASES[1:], ids=str)
+@pytest.mark.parametrize("release", since("0.2.0"), ids=str)
 def test_running_guests_move_to_an_old_node_and_back(release):
     with release.lab(2) as lab:
         upgrade(lab.node("n1"))

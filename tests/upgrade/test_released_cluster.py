@@ -5,19 +5,19 @@ from contextlib import suppress
 
 import pytest
 from upgrade import recorded_cluster
-from upgrade.recorded_cluster import CLUSTER_RULES, GUEST_RULES, NEVER, path_of, shell
-from upgrade.release import RELEASES
+from upgrade.recorded_cluster import CLUSTER_RULES, GUEST_RULES
+from upgrade.recorded_guests import NEVER, assert_container, assert_vm, path_of, shell
+from upgrade.release import since
 
 from kvorum.errors import Refused
 
-from cluster.guest_lab import beat_after, beats, client_of, until
+from cluster.guest_lab import beat_after, client_of, until
 from support import fake_zfs
 
 pytestmark = [pytest.mark.cluster, pytest.mark.soak, pytest.mark.timeout(600)]
 
 
-# 0.1.0 had none of these features.
-@pytest.fixture(scope="module", params=RELEASES[1:], ids=str)
+@pytest.fixture(scope="module", params=since("0.2.0"), ids=str)
 def lab(request):
     with recorded_cluster.booted(request.param) as lab:
         yield lab
@@ -29,25 +29,10 @@ def client(lab):
         yield client
 
 
-def assert_vm(lab, client, vmid, mark):
-    """The VM's data disks hold the mark, and it boots."""
-    for key in ("scsi1", "scsi2"):
-        lab.node("n1").run(["qemu-img", "convert", path_of(client, vmid, key), "/run/copy.raw"])
-        assert lab.node("n1").path("/run/copy.raw").read_bytes().rstrip(b"\0") == bytes([mark]) * 65536
-    earlier = {boot for boot, _ in beats(client, vmid)}
-    client.tasks.wait(client.guests.start(vmid))
-    until(lambda: {boot for boot, _ in beats(client, vmid)} - earlier, f"guest {vmid} to boot")
-    client.tasks.wait(client.guests.stop(vmid))
-
-
-def assert_container(lab, client, vmid, mark):
-    facts = shell(lab.node("n1"), 'cd "$1"; cat mark; stat -c %u:%g mark', path_of(client, vmid, "rootfs"))
-    assert facts.split() == [str(mark), "100012:100034"]
-
-
 def test_the_configuration_is_valid_and_the_guests_are_unchanged(lab, client):
     assert list(client.config.check().problems) == []
-    assert [guest.vmid for guest in client.guests.list().guests] == [100, 101, 102]
+    # `test_released_state.py` covers VM 105.
+    assert [guest.vmid for guest in client.guests.list().guests if guest.vmid != 105] == [100, 101, 102]
     assert {"vzdump", "qmsnapshot", "vzsnapshot"} <= {task.type for task in client.tasks.each()}
     assert_vm(lab, client, 100, 4)
     assert_container(lab, client, 101, 4)

@@ -5,20 +5,28 @@ import sqlite3
 import subprocess
 from contextlib import closing
 from fnmatch import fnmatch
+from functools import partial
 
+import msgspec
 import pytest
-from upgrade.release import DATA, RELEASES
+from upgrade.release import DATA, RELEASES, lost, since
 
 from agent.access import cache
 from agent.access.authz.permissions import may
+from agent.backup import results, verifications
 from agent.doctor.config_files import CHECKERS, check_file
+from agent.guests.quotas.pools import Ledger
+from agent.health import acknowledgements
 from agent.metrics.archive import Archive
 from agent.metrics.series import RESOLUTIONS
+from agent.realm_sync import state as realm_sync
+from agent.storage.trash_records import TrashEntry
 from agent.tasks.files import TaskFiles
+from agent.update import plan
 from clusterfs.offline import database
 from clusterfs.state.tree import File, join, walk
 from ha.status import parse_lrm_status, parse_manager_status
-from kvorum import audit
+from kvorum import audit, cluster_links
 from kvorum.node import load_identity
 
 
@@ -82,12 +90,39 @@ def test_metrics_are_readable(data):
         assert Archive(data / "graphs.sqlite").read(series, step, since_s=start, until_s=start + step.chunk_s)
 
 
-@pytest.mark.parametrize("release", RELEASES[1:], ids=str)
+def recorded_files(release, directory):
+    store = "n1/disk/var/lib/kvorum/clusterfs"
+    subprocess.run(["tar", "xf", DATA / f"{release}-cluster.tar.xz", store], cwd=directory, check=True)
+    # The nodes were killed, so the last entries may not be marked as committed.
+    return files_of(database.load(directory / store, everything=True))
+
+
+@pytest.mark.parametrize("release", since("0.2.0"), ids=str)
 def test_the_config_files_of_a_recorded_cluster_are_valid(release, tmp_path):
     """`test_released_cluster.py` boots this cluster and uses them."""
-    store = "n1/disk/var/lib/kvorum/clusterfs"
-    subprocess.run(["tar", "xf", DATA / f"{release}-cluster.tar.xz", store], cwd=tmp_path, check=True)
-    files = files_of(database.load(tmp_path / store))
+    files = recorded_files(release, tmp_path)
     known = {path for path in files if any(fnmatch(path, pattern) for pattern in CHECKERS)}
     assert {"jobs.cfg", "replication.cfg", "sdn/zones.cfg", "firewall/101.fw", "nodes/n1/lxc/101.conf"} <= known
     assert [problem for path in known for problem in check_file(files[path].content, path)] == []
+
+
+@pytest.mark.parametrize("release", since("0.3.0"), ids=str)
+def test_the_json_files_of_a_recorded_cluster_are_read_without_loss(release, tmp_path):
+    """Most of these readers take an unreadable file for an empty one. `test_released_state.py` uses the data."""
+    readers = {
+        "priv/trash/*": partial(msgspec.json.decode, type=TrashEntry),
+        "quota-ledgers/*": Ledger.load,
+        "links.json": cluster_links.parse,
+        "health-acknowledgements.json": lambda content: {"version": 1, "problems": acknowledgements.parse(content)},
+        "backup-results/verified/*": partial(msgspec.json.decode, type=verifications.Results),
+        "backup-results/jobs/*": results.decode,
+        "backup-results/guests/*": results.decode,
+        "realm-sync/*": realm_sync.decode,
+        "update.json": plan.parse,
+    }
+    files = recorded_files(release, tmp_path)
+    for pattern, read in readers.items():
+        contents = [file.content for path, file in files.items() if fnmatch(path, pattern)]
+        assert contents, pattern
+        for content in contents:
+            assert lost(json.loads(content), json.loads(msgspec.json.encode(read(content)))) == [], pattern

@@ -3,7 +3,7 @@
 import json
 
 import pytest
-from upgrade.release import PASSWORD, RELEASES, is_serving, populate, upgrade
+from upgrade.release import PASSWORD, RELEASES, is_serving, populate, since, upgrade
 
 from kvorum.errors import Refused
 from kvorum.node import AGENT_SOCKET
@@ -130,20 +130,23 @@ def test_released_node_keeps_working_beside_nodes_with_two_links(release):
             upgrade(node)
         until(lambda: all(map(is_serving, lab.nodes)), "all nodes to serve")
         with client_of(n1) as client:
-            with pytest.raises(Refused, match="n3 runs a release that supports only one link"):
-                client.cluster.set_link(1, addresses)
-            client.cluster.set_link(1, {name: addresses[name] for name in ("n1", "n2")}, priority=1)
+            has_links = release in since("0.3.0")
+            if not has_links:
+                with pytest.raises(Refused, match="n3 runs a release that supports only one link"):
+                    client.cluster.set_link(1, addresses)
+                del addresses["n3"]
+            client.cluster.set_link(1, addresses, priority=1)
 
             def links_in_use():
                 return [link.number for node in client.cluster.nodes() for link in node.links if link.active]
 
-            until(lambda: links_in_use() == [1, 0], "link 1 to n2 and link 0 to n3")
+            until(lambda: links_in_use() == [1, 1 if has_links else 0], "link 1 to each node that has it")
         n3.restart("clusterfs")
         until(lambda: all(map(is_serving, lab.nodes)), "all nodes to serve")
         assert runs_release(n3, release)
 
 
-@pytest.mark.parametrize("release", RELEASES[1:], ids=str)
+@pytest.mark.parametrize("release", since("0.2.0"), ids=str)
 def test_a_snapshot_with_ram_resumes_after_the_upgrade(release):
     with release.lab(1) as lab:
         node = lab.node("n1")
