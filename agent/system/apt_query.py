@@ -36,10 +36,11 @@ def action(plan: Any, package: Any) -> str:
 def describe(plan: Any, records: Any, package: Any, change: str) -> dict[str, Any]:
     version = plan.get_candidate_ver(package) or package.current_ver
     sources = [source for source, _ in version.file_list if source.origin]
-    title = text = ""
-    if description := version.translated_description:
+    records.lookup(version.file_list[0])
+    # Only a checksum ties a translation to this version. Without one, apt 3 returns another version's description.
+    if "Description-md5" in records and (description := version.translated_description):
         records.lookup(description.file_list[0])
-        title, _, text = records.long_desc.partition("\n")
+    title, _, text = records.long_desc.partition("\n")
     return {
         "name": package.get_fullname(True),
         "version": version.ver_str,

@@ -1,5 +1,7 @@
 """Package queries against the real apt and dpkg in a private root."""
 
+import hashlib
+
 import pytest
 
 from agent.system import apt
@@ -41,6 +43,20 @@ async def test_updates_are_what_a_dist_upgrade_does(root):
     assert [one.name for one in await cache.updates()] == ["held"]
     assert [(one.name, one.old_version) for one in await apt.installed(["a*", "obsolete"])] == [("app", "2.0")]
     assert root.version("app") == "2.0"
+
+
+async def test_a_long_description_comes_from_the_translation_index(root):
+    root.publish("app", "1.0")
+    root.install("app")
+    # As in Debian's archive, the package index has only the title and a checksum.
+    checksum = hashlib.md5(b"new title\n New text.\n").hexdigest()
+    root.publish("app", "2.0", **{"Description": "new title", "Description-md5": checksum})
+    index = f"Package: app\nDescription-md5: {checksum}\nDescription-en: new title\n New text.\n".encode()
+    (root.repository / "en").write_bytes(index)
+    with (root.repository / "Release").open("a") as release:
+        release.write(f" {hashlib.sha256(index).hexdigest()} {len(index)} en\n")
+    await apt.refresh(lambda line: None)
+    assert [(one.title, one.description) for one in await apt.PackageCache().updates()] == [("new title", "New text.")]
 
 
 async def test_an_unreachable_source_fails_the_refresh(root):
