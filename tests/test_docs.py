@@ -85,7 +85,7 @@ def test_the_readme_links_to_every_page_of_the_manual():
 
 
 def test_the_readme_has_the_commands_of_getting_started():
-    *ours, _ = manual.blocks(manual.section("README.md", "Install, run and test"))
+    ours = manual.blocks(manual.section("README.md", "Install on a server"))
     steps = [command for block in manual.blocks((ROOT / GETTING_STARTED).read_text()) for command in block]
     commands = [command for block in ours for command in block]
     assert len(commands) > 8 and commands == steps[: len(commands)]
