@@ -54,7 +54,7 @@ def test_commands_and_files_pass_through_another_node(lab, client, tmp_path):
     assert (tmp_path / "back").read_bytes() == data
 
 
-def test_a_command_has_a_clean_environment_and_shell_exit_codes(lab):
+def test_a_command_has_a_clean_environment_and_shell_exit_codes(lab, client):
     def run(*command):
         return lab.node("n1").run(["kvorum", "ct", "exec", "100", "--", *command], is_checked=False)
 

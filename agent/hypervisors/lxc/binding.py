@@ -6,15 +6,20 @@ one operation, which the driver can time out.
     binding LXC_PATH NAME freeze | unfreeze | attach PROGRAM [ARGUMENT...]
 """
 
+import io
 import os
+import re
 import signal
+import subprocess
 import sys
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import lxc
 
 _PATH = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+_FAILED_EXEC = rb'lxc-attach: %b: \S+ lxc_attach_run_command: \d+ (.+?) - Failed to exec "'
+_LINE_MAX = 65536
 
 
 def main(lxc_path: str, name: str, action: str, *arguments: str) -> int | str:
@@ -47,21 +52,44 @@ def _attach(container: Any, lxc_path: str, command: list[str]) -> int | str:
     is_privileged = "0" in Path(f"/proc/{container.init_pid}/uid_map").read_text().split()[1::3]
     # The binding forks without preparing the interpreter, which aborts the child in Debian 13's Python.
     if is_privileged or sys.version_info >= (3, 12):
-        options = ["--name", container.name, "--lxcpath", lxc_path, "--clear-env"]
-        options += [f"--set-var={variable}" for variable in environment]
-        os.execvp("lxc-attach", ["lxc-attach", *options, "--", *command])  # noqa: S606
+        return _run_lxc_attach(container.name, lxc_path, command, environment)
 
     def execute(arguments: list[str]) -> int:
         # This runs inside the container, so it must not import anything.
         status: int = lxc.attach_run_command(arguments)
-        cause = b"command not found" if status == 127 else b"cannot execute"
-        os.write(2, os.fsencode(arguments[0]) + b": " + cause + b"\n")
+        _report_failed_exec(arguments[0], status)
         return status
 
     status = container.attach_wait(execute, command, env_policy=lxc.LXC_ATTACH_CLEAR_ENV, extra_env_vars=environment)
     if status < 0:
         return f"liblxc cannot attach to container {container.name}"
     return 128 + os.WTERMSIG(status) if os.WIFSIGNALED(status) else os.WEXITSTATUS(status)
+
+
+def _run_lxc_attach(name: str, lxc_path: str, command: list[str], environment: list[str]) -> int:
+    """Run a command through lxc-attach, and replace its message about a command that cannot be executed.
+
+    With --quiet, that failure could not be distinguished from a command that exits with 127.
+    """
+    options = ["--name", name, "--lxcpath", lxc_path, "--clear-env"]
+    options += [f"--set-var={variable}" for variable in environment]
+    with subprocess.Popen(["lxc-attach", *options, "--", *command], stderr=subprocess.PIPE) as process:
+        stderr = cast(io.BufferedReader, process.stderr)
+        output = stderr.readline(_LINE_MAX) if stderr.peek().startswith(b"lxc-attach: ") else stderr.read1()
+        if failure := re.match(_FAILED_EXEC % name.encode(), output):
+            status = 127 if failure[1] == b"No such file or directory" else 126
+            _report_failed_exec(command[0], status)
+            return status
+        while output:
+            sys.stderr.buffer.write(output)
+            sys.stderr.buffer.flush()
+            output = stderr.read1()
+    return 128 - process.returncode if process.returncode < 0 else process.returncode
+
+
+def _report_failed_exec(program: str, status: int) -> None:
+    cause = b"command not found" if status == 127 else b"cannot execute"
+    os.write(2, os.fsencode(program) + b": " + cause + b"\n")
 
 
 if __name__ == "__main__":
