@@ -195,7 +195,8 @@ def _tree(top: Path) -> Iterable[Path]:
 
 def _members(directory: Path) -> list[int]:
     try:
-        return [int(word) for word in (directory / "cgroup.procs").read_text().split()]
+        # A process outside this PID namespace is listed as 0, and signalling 0 would hit this process group.
+        return [int(word) for word in (directory / "cgroup.procs").read_text().split() if word != "0"]
     except OSError:  # removed, or a threaded v2 cgroup
         return []
 

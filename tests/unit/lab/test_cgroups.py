@@ -1,6 +1,7 @@
 """Parsing cgroup layouts from /proc/mounts, and killing by cgroup."""
 
 import subprocess
+import sys
 import time
 from pathlib import Path
 
@@ -73,3 +74,15 @@ def test_destroy_spares_group_with_same_prefix(group: str) -> None:
         assert cgroups.existing(other)
     finally:
         cgroups.destroy(other)
+
+
+def test_processes_of_another_pid_namespace_are_not_listed(group: str) -> None:
+    cgroups.make(group, has_leaf=True)
+    outside = subprocess.Popen(
+        cgroups.wrap_command(group, ["sh", "-c", "echo; exec sleep 1000"]), stdout=subprocess.PIPE
+    )
+    outside.stdout.readline()
+    program = f"from lab import cgroups; print(len(cgroups.processes({group!r})))"
+    assert programs.run(["unshare", "--pid", "--fork", sys.executable, "-c", program]) == "0\n"
+    outside.kill()
+    outside.communicate()
