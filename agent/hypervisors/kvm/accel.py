@@ -79,7 +79,8 @@ class Accelerator:
         self.is_automatic = setting == "auto"
         self._cache = cache
         self._emulator = emulator
-        self._probe: asyncio.Task[None] | None = None
+        self._lock = asyncio.Lock()
+        self._finished_probes = 0
         self._wall_limit_s = WALL_LIMIT_S
         self._outcome: Outcome | None = None
         if not self.is_automatic:
@@ -95,7 +96,7 @@ class Accelerator:
     async def detect(self, wait_s: float = TASK_WAIT_S) -> Accel:
         """Return the accelerator, probing again unless KVM is known to work. Concurrent callers share one probe.
 
-        Raises Busy if the answer is still unknown after `wait_s` seconds. The probe then continues.
+        Raises Busy if the answer is still unknown after `wait_s` seconds.
         """
         with suppress(TimeoutError):
             async with asyncio.timeout(RECHECK_WAIT_S if self._outcome == "slow" else wait_s):
@@ -114,26 +115,25 @@ class Accelerator:
         """Probe at growing intervals until KVM works or the task is cancelled, and log each new answer."""
         logged = None
         delay_s = RETRY_S
-        try:
-            while True:
-                await self._refresh()
-                if logged != self.current:
-                    logged = self.current
-                    log.info("guests run on %s", logged or "an unknown accelerator: the host is too busy to test KVM")
-                if self.current == "kvm" or not self.is_automatic:
-                    return
-                delay_s = min(2 * delay_s, RETRY_MAX_S) if self.current else RETRY_S
-                await asyncio.sleep(delay_s)
-        finally:
-            if self._probe is not None and self._probe.cancel():
-                await asyncio.wait([self._probe])
+        while True:
+            await self._refresh()
+            if logged != self.current:
+                logged = self.current
+                log.info("guests run on %s", logged or "an unknown accelerator: the host is too busy to test KVM")
+            if self.current == "kvm" or not self.is_automatic:
+                return
+            delay_s = min(2 * delay_s, RETRY_MAX_S) if self.current else RETRY_S
+            await asyncio.sleep(delay_s)
 
     async def _refresh(self) -> None:
+        """Run a probe, or wait for the one in progress."""
         if self._outcome == "passed" or not self.is_automatic:
             return
-        if self._probe is None or self._probe.done():
-            self._probe = asyncio.create_task(self._run_probe())
-        await asyncio.shield(self._probe)
+        finished = self._finished_probes
+        async with self._lock:
+            if finished == self._finished_probes:
+                await self._run_probe()
+                self._finished_probes += 1
 
     async def _run_probe(self) -> None:
         success = _CachedProbe("kvm", _cache_key(self._emulator))

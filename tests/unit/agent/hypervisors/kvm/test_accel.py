@@ -89,6 +89,14 @@ async def test_a_busy_host_has_no_answer_until_the_background_probe_finishes(tmp
     assert accelerator.current == "kvm"
 
 
+async def test_no_probe_outlives_its_caller(tmp_path):
+    """asyncio can hang if it closes a loop while a process is starting."""
+    before = asyncio.all_tasks()
+    with pytest.raises(Busy):
+        await node(tmp_path, BUSY).detect(0.2)
+    assert asyncio.all_tasks() == before
+
+
 async def test_only_a_success_is_cached_per_emulator_and_kernel(tmp_path):
     emulator = write_emulator(tmp_path / "qemu", f'rm "$0.works" || {FAILS}; {WORKS}')
     cache = tmp_path / "run" / "accel.json"
