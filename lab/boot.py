@@ -60,7 +60,8 @@ def install(node: NodeLayout) -> None:
     for name, text in etc_files(node, machine_id=uuid.uuid4().hex).items():
         (fresh / name).parent.mkdir(parents=True, exist_ok=True)
         (fresh / name).write_text(text)
-    (fresh / "kvorum").mkdir(exist_ok=True)
+    for directory in ("kvorum", "iproute2/rt_tables.d"):  # as the package does
+        (fresh / directory).mkdir(parents=True, exist_ok=True)
     fresh.rename(node.etc)  # last, because it marks the installation as complete
 
 
