@@ -250,7 +250,7 @@ The cluster is up. Try:
   {program} lab{name} status
   {program} lab{name} exec n1 -- kvorum guest list
   {program} lab{name} exec n1 -- kvorum vm log {VM}
-  {program} lab{name} exec n1 -- kvorum vm migrate {VM} n3
+  {program} lab{name} exec n1 -- kvorum vm migrate {VM} n2
   {program} lab{name} cut n3 ; {program} lab{name} heal n3
   {program} --credentials {credentials} cluster status
   {sys.executable} docs/examples/client.py{example}

@@ -125,8 +125,14 @@ def _fetch_kernel(directory: Path, modules: Sequence[str]) -> None:
     try:
         _download(directory)
     except KvorumError:  # the package lists are missing or outdated
-        programs.run(["apt-get", "-o", "DPkg::Lock::Timeout=300", "-q", "update"], timeout_s=_DOWNLOAD_TIMEOUT_S)
-        _download(directory)
+        try:
+            programs.run(["apt-get", "-o", "DPkg::Lock::Timeout=300", "-q", "update"], timeout_s=_DOWNLOAD_TIMEOUT_S)
+            _download(directory)
+        except KvorumError as error:
+            raise CommandFailed(
+                f"cannot download the test guest's kernel, {_META_PACKAGE}: {error.message}",
+                remedy="check the network and 'apt-get update'; only the first lab needs them",
+            ) from error
     tree = directory / "tree"
     programs.run(["dpkg-deb", "-x", str(next(directory.glob("*.deb"))), str(tree)], timeout_s=_DOWNLOAD_TIMEOUT_S)
     payload = directory / "payload"
