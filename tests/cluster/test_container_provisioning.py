@@ -91,8 +91,10 @@ def test_a_device_rule_of_an_unprivileged_container_affects_only_that_device(lab
         # The machine's own device node may be closed to other users, and the node's /run allows no devices.
         prepare = "mkdir -p /run/nodes; mount -t tmpfs nodes /run/nodes; mknod -m 666 /run/nodes/tun c 10 200"
         lab.node("n1").run(["sh", "-ec", prepare])
+        recipe += "lxc.cgroup.devices.allow: c 188:0 rwm\n"
         lab.node("n1").run(["tee", "-a", "/etc/kvorum/lxc/110.conf"], stdin=recipe)
-        client.tasks.wait(client.guests.start(110))
+        started = lab.node("n1").run(["kvorum", "ct", "start", "110"])
+        assert "c 188:0 rwm' has no effect" in started.stdout + started.stderr
         assert inside(client, "echo >/dev/null && head -c 5 /dev/urandom | wc -c", 110) == "5"
         tun = inside(client, "true </dev/net/tun && echo opened", 110)
         assert ("opened" if rule == "allow" else "Operation not permitted") in tun

@@ -291,7 +291,9 @@ def live_limits(guest: Guest, host: LxcHost, key: str) -> dict[str, str]:
         "cpuunits": {"cpu.shares": "1024"} if is_v1 else {"cpu.weight": "100"},
     }.get(key, {})
     lines = _cpu(guest, host) if defaults else _memory(guest.config, host)
-    return defaults | dict(line.split(".", 2)[2].split(" = ") for line in lines)
+    limits = defaults | dict(line.split(".", 2)[2].split(" = ") for line in lines)
+    controllers = host.v1_controllers | host.v2_controllers
+    return {file: value for file, value in limits.items() if file.partition(".")[0] in controllers}
 
 
 def _memory(config: GuestConfig, host: LxcHost) -> list[str]:

@@ -90,7 +90,7 @@ def device_lines(config: GuestConfig, numbers: Mapping[str, DeviceNumber], id_ma
             rules.append(f"allow = {device} {'r' if is_read_only else 'rw'}")
         elif is_read_only:
             raise ConfigError(
-                f"{key}: deny-write needs a privileged container, because only those have a device filter",
+                f"{key}: deny-write needs a privileged container",
                 field=key,
                 remedy="remove deny-write",
             )

@@ -53,6 +53,7 @@ from .exits import ExitWatcher, tail
 from .identity import IdMap, host_ids, is_unprivileged
 from .log import first_error, signal_number
 from .network import PORT_ERROR_FILE, PORT_HOOK, differs_on_host_only, interfaces
+from .raw_keys import cgroup_warnings
 from .root_usage import RootUsage
 from .rootfs import init_program, is_empty
 from .setup import CONFIG_FILE, WARNINGS_FILE
@@ -123,7 +124,7 @@ class LxcDriver:
                 await asyncio.shield(self._end(guest.vmid))
                 raise
             self.exits.watch(guest.vmid)
-            for warning in await asyncio.to_thread(self._setup_warnings, guest.vmid):
+            for warning in await asyncio.to_thread(self._start_warnings, guest):
                 warn(warning)
 
     async def shutdown(self, vmid: Vmid, *, timeout_s: float) -> None:
@@ -218,12 +219,15 @@ class LxcDriver:
             raise Refused(f"the kernel refused the new value of {', '.join(refused)}", remedy="restart the container")
         return True
 
-    def _setup_warnings(self, vmid: Vmid) -> list[str]:
-        """Return the settings that the last start could not apply inside the container."""
+    def _start_warnings(self, guest: Guest) -> list[str]:
+        """Return the settings that the last start could not apply, on the host or inside the container."""
+        found = list(cgroup_warnings(guest.config, cgroups.read_layout().v1))
         try:
-            return self._config_path(vmid).with_name(WARNINGS_FILE).read_text(errors="replace").splitlines()
+            return (
+                found + self._config_path(guest.vmid).with_name(WARNINGS_FILE).read_text(errors="replace").splitlines()
+            )
         except OSError:
-            return []
+            return found
 
     async def end_late_start(self, vmid: Vmid) -> None:
         """Kill an lxc-start left by an agent crash, along with anything it started.

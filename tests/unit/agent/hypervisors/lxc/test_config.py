@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from agent.hypervisors.driver import Guest, Volume
-from agent.hypervisors.lxc.config import LxcHost, container_cgroup, halt_signal, lxc_config, monitor_cgroup
+from agent.hypervisors.lxc.config import LxcHost, container_cgroup, halt_signal, live_limits, lxc_config, monitor_cgroup
 from agent.hypervisors.lxc.network import interfaces
 from agent.storage.sources import DirectorySource, FileSource
 from kvorum.config.guest import GuestConfig
@@ -210,3 +210,9 @@ def test_a_custom_id_map_replaces_the_default():
 
 def test_nesting_does_not_unmask_proc_in_a_privileged_container():
     assert "nesting.conf" not in lxc_config(guest("features: nesting=1"), V2)
+
+
+def test_a_limit_without_its_controller_has_no_live_change() -> None:
+    guest = Guest(Vmid(101), GuestConfig.parse(FULL), (ROOT,), NodeName("n1"), 1)
+    assert "cpuset.cpus" in live_limits(guest, V2, "cores")
+    assert live_limits(guest, replace(V2, v2_controllers=frozenset()), "cores") == {}
