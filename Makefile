@@ -138,11 +138,12 @@ $(STAMP)/packages: pyproject.toml constraints.txt $(STAMP)/system
 	@mkdir -p $(@D)
 	@touch $@
 
-$(STAMP)/proto: $(PROTOS) $(STAMP)/packages
+$(STAMP)/proto: $(PROTOS) tools/request-stubs $(STAMP)/packages
 	@echo "Generating gRPC code"
 	@$(BIN)/python -m grpc_tools.protoc -Iproto --python_out=. --grpc_python_out=. \
 	    --plugin=protoc-gen-mypy=$(BIN)/protoc-gen-mypy --mypy_out=quiet:. \
 	    --plugin=protoc-gen-mypy_grpc=$(BIN)/protoc-gen-mypy_grpc --mypy_grpc_out=quiet:. $(PROTOS)
+	@$(BIN)/python tools/request-stubs
 	@echo '"""Messages and services, generated from proto/ by make proto; not to be edited."""' >kvorum/v1/__init__.py
 	@mkdir -p $(@D)
 	@touch $@

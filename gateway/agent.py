@@ -6,13 +6,14 @@ The gateway has no credential of its own. Without one, the agent's gateway socke
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
-from typing import Any
+from typing import Any, Generic
 
 import grpc
 import grpc.aio
 
 from gateway.credentials import Credential
 from kvorum import logs, tracing
+from kvorum._internal.calls import Request, Response, rpc_of
 from kvorum.rpc import IDEMPOTENCY_KEY, RESPONSE_MAX_BYTES, from_rpc_error
 from kvorum.streaming import send_stream
 
@@ -51,12 +52,12 @@ class AgentChannel:
             self.channel = grpc.aio.secure_channel(target, secure, options=settings)
         self._stubs: dict[type, Any] = {}
 
-    def stub(self, stub: Any) -> Any:
-        """Return a cached instance of the stub class. Creating one costs as much as an RPC."""
-        made = self._stubs.get(stub)
-        if made is None:
-            made = self._stubs[stub] = stub(self.channel)
-        return made
+    def method(self, request_type: type) -> Any:
+        """Return the RPC that takes this message class. Stubs are cached, because creating one costs as much as an RPC."""
+        stub, name = rpc_of(request_type)
+        if stub not in self._stubs:
+            self._stubs[stub] = stub(self.channel)
+        return getattr(self._stubs[stub], name)
 
     def agent(self, credential: Credential | None, *, client: str, idempotency_key: str = "") -> "Agent":
         """Return an agent client that sends `credential` with every RPC.
@@ -77,18 +78,18 @@ class AgentChannel:
         await self.channel.close()
 
 
-class BidiStream:
+class BidiStream(Generic[Response]):
     """A bidirectional gRPC stream."""
 
     def __init__(self, call: Any) -> None:
         self._call = call
 
-    async def write(self, request: Any) -> None:
+    async def write(self, request: Request[Response]) -> None:
         """Send a message, waiting for flow control. Writes to a closed stream are dropped; `read` reports the closure."""
         with suppress(asyncio.InvalidStateError, grpc.aio.AioRpcError):
             await self._call.write(request)
 
-    async def read(self) -> Any:
+    async def read(self) -> Response | None:
         """Return the next response, or None at the end of the stream. Raises KvorumError."""
         try:
             answer = await self._call.read()
@@ -108,28 +109,31 @@ class Agent:
         """Add a metadata entry to every subsequent RPC."""
         self._metadata.append((key, value))
 
-    async def ask(self, stub: Any, method: str, request: Any, *, timeout_s: float = TIMEOUT_S) -> Any:
-        """Call a unary RPC of `stub`, a stub class from kvorum.v1. Raises KvorumError."""
+    async def ask(self, request: Request[Response], *, timeout_s: float = TIMEOUT_S) -> Response:
+        """Call the unary RPC that takes `request`. Raises KvorumError."""
         try:
-            return await getattr(self._link.stub(stub), method)(request, timeout=timeout_s, metadata=self._metadata)
+            method = self._link.method(type(request))
+            response: Response = await method(request, timeout=timeout_s, metadata=self._metadata)
+            return response
         except grpc.aio.AioRpcError as error:
             raise from_rpc_error(error) from error
 
-    async def send(self, stub: Any, method: str, requests: AsyncIterator[Any]) -> Any:
+    async def send(self, request_type: type[Request[Response]], requests: AsyncIterator[Request[Response]]) -> Response:
         """Call a client-streaming RPC and return its response, which may arrive before all requests are sent.
 
         Raises KvorumError and propagates exceptions from `requests`.
         """
-        call = getattr(self._link.stub(stub), method)(metadata=self._metadata)
+        call = self._link.method(request_type)(metadata=self._metadata)
         try:
-            return await send_stream(call, requests)
+            response: Response = await send_stream(call, requests)
+            return response
         except grpc.aio.AioRpcError as error:
             raise from_rpc_error(error) from error
 
     async def stream(
-        self, stub: Any, method: str, request: Any, *, timeout_s: float | None = TIMEOUT_S
-    ) -> AsyncGenerator[Any, None]:
-        call = getattr(self._link.stub(stub), method)(request, timeout=timeout_s, metadata=self._metadata)
+        self, request: Request[Response], *, timeout_s: float | None = TIMEOUT_S
+    ) -> AsyncGenerator[Response, None]:
+        call = self._link.method(type(request))(request, timeout=timeout_s, metadata=self._metadata)
         try:
             async for answer in call:
                 yield answer
@@ -140,9 +144,9 @@ class Agent:
             call.cancel()
 
     @asynccontextmanager
-    async def duplex(self, stub: Any, method: str) -> AsyncIterator[BidiStream]:
+    async def duplex(self, request_type: type[Request[Response]]) -> AsyncIterator[BidiStream[Response]]:
         """Open a bidirectional stream without a deadline, and cancel it when the context exits."""
-        call = getattr(self._link.stub(stub), method)(metadata=self._metadata)
+        call = self._link.method(request_type)(metadata=self._metadata)
         try:
             yield BidiStream(call)
         finally:

@@ -8,7 +8,6 @@ from gateway.errors import ApiError
 from gateway.parameters import split_words
 from gateway.schema import Value
 from kvorum.v1 import access_pb2
-from kvorum.v1.access_pb2_grpc import AccessServiceStub
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +65,7 @@ class Call:
         Use this with permission-filtered lists, where a missing item may be hidden rather than nonexistent.
         """
         request = access_pb2.VerifyRequest(path=path, privileges=privileges, skip_capabilities=True)
-        await self.agent.ask(AccessServiceStub, "Verify", request)
+        await self.agent.ask(request)
 
     def flag(self, name: str) -> bool:
         return bool(self.parameters.get(name, False))

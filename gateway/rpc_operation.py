@@ -10,11 +10,13 @@ from typing import Any
 from google.protobuf.message_factory import GetMessageClass
 
 import kvorum.v1
+from gateway.agent import TIMEOUT_S
 from gateway.call import Call
 from gateway.errors import no_such_guest
 from gateway.handlers.shared_parameters import DIRECTORIES, GUEST_PATH, TASK, version_of
 from gateway.operation import HandlingNode, Operation
 from gateway.schema import NULL, Schema, Value
+from kvorum._internal.calls import NamedRequest, Response
 from kvorum.errors import NotFound
 from kvorum.ids import node_resource, placed_guest_resource
 
@@ -40,7 +42,7 @@ def rpc_operation(
     path sets `name`, `node` is sent as `nodes/NAME`, and `digest` sets `expected_version`. `respond` converts the
     response, and is not needed if `result` is NULL or TASK.
     """
-    stub, request_type = _methods()[rpc]
+    request_type = _request_types()[rpc]
     kind = match[1] if (match := _GUEST_PATH.match(path)) else ""
     schemas = {name: one for name, one in GUEST_PATH.items() if f"{{{name}}}" in path} | dict(parameters or {})
     renamed = {"digest": "expected_version", **(fields or {})}
@@ -51,8 +53,8 @@ def rpc_operation(
 
     async def handle(call: Call) -> Value:
         values = {field: _field_value(call, name, schemas[name]) for name, field in targets.items() if call.has(name)}
-        arguments = stub, rpc.partition("/")[2], request_type(**values)
-        response = await (ask_guest(call, kind, *arguments) if kind else call.agent.ask(*arguments))
+        request = request_type(**values)
+        response = await (ask_guest(call, kind, request) if kind else call.agent.ask(request))
         if respond is not None:
             return respond(response)
         return response.task if result is TASK else None
@@ -71,7 +73,9 @@ def rpc_operation(
     )
 
 
-async def ask_guest(call: Call, kind: str, stub: Any, method: str, request: Any, **options: Any) -> Any:
+async def ask_guest(
+    call: Call, kind: str, request: NamedRequest[Response], *, timeout_s: float = TIMEOUT_S
+) -> Response:
     """Call an RPC with `request.name` set to the guest in the request path.
 
     Raises `ApiError`, with the message that clients match, unless the guest is of this kind and on the named node.
@@ -79,7 +83,7 @@ async def ask_guest(call: Call, kind: str, stub: Any, method: str, request: Any,
     node, vmid = call.text("node"), call.integer("vmid")
     request.name = placed_guest_resource(node, _COLLECTIONS[kind], vmid)
     try:
-        return await call.agent.ask(stub, method, request, **options)
+        return await call.agent.ask(request, timeout_s=timeout_s)
     except NotFound as error:
         if "guest" not in error.details:
             raise
@@ -95,14 +99,12 @@ def _field_value(call: Call, name: str, schema: Schema) -> Value:
 
 
 @cache
-def _methods() -> dict[str, tuple[Any, Any]]:
-    """Map each `Service/Method` to its stub class and request class."""
-    found: dict[str, tuple[Any, Any]] = {}
-    for module in pkgutil.iter_modules(kvorum.v1.__path__, "kvorum.v1."):
-        if module.name.endswith("_pb2"):
-            for service in import_module(module.name).DESCRIPTOR.services_by_name.values():
-                stub = getattr(import_module(f"{module.name}_grpc"), f"{service.name}Stub")
-                found |= {
-                    f"{service.name}/{one.name}": (stub, GetMessageClass(one.input_type)) for one in service.methods
-                }
-    return found
+def _request_types() -> dict[str, Any]:
+    """Map each `Service/Method` to its request class."""
+    return {
+        f"{service.name}/{method.name}": GetMessageClass(method.input_type)
+        for module in pkgutil.iter_modules(kvorum.v1.__path__, "kvorum.v1.")
+        if module.name.endswith("_pb2")
+        for service in import_module(module.name).DESCRIPTOR.services_by_name.values()
+        for method in service.methods
+    }

@@ -30,8 +30,6 @@ from gateway.routing import Route, Router
 from kvorum import __version__, logs, tracing
 from kvorum.errors import KvorumError
 from kvorum.v1 import access_pb2, metrics_pb2
-from kvorum.v1.access_pb2_grpc import AccessServiceStub
-from kvorum.v1.metrics_pb2_grpc import MetricsServiceStub
 
 log = logging.getLogger(__name__)
 
@@ -189,7 +187,7 @@ class Gateway:
         if credential is None:
             raise ApiError(401, NO_TICKET)
         agent = self._link.agent(credential, client=request.remote or "")
-        answer = await agent.ask(MetricsServiceStub, "GetMetrics", metrics_pb2.GetMetricsRequest())
+        answer = await agent.ask(metrics_pb2.GetMetricsRequest())
         return web.Response(body=answer.text.encode(), headers={**_HEADERS, "Content-Type": answer.content_type})
 
     async def _answer(
@@ -293,7 +291,7 @@ async def verify_credential(agent: Agent, csrf_token: str = "", *, needs_csrf: b
     if needs_csrf and not csrf_token:
         raise ApiError(401, WRONG_CSRF)
     request = access_pb2.VerifyRequest(csrf_token=csrf_token if needs_csrf else "", skip_capabilities=True)
-    await agent.ask(AccessServiceStub, "Verify", request)
+    await agent.ask(request)
 
 
 async def read_pairs(request: web.BaseRequest, limit: int) -> list[tuple[str, Raw]]:

@@ -16,7 +16,6 @@ from gateway.operation import Operation
 from gateway.schema import Schema, Value, integer
 from kvorum.errors import KvorumError, Timeout, Unreachable
 from kvorum.v1 import task_pb2
-from kvorum.v1.task_pb2_grpc import TaskServiceStub
 
 from .handlers.shared_parameters import OPTIONAL_TASK, TASK, TASK_OR_OK
 
@@ -62,9 +61,7 @@ async def wait_for_task(call: Call, upid: str) -> TaskWaitResult:
     while (left_s := until - loop.time()) > 0 and not call.is_gone():
         asked_at, seconds = loop.time(), math.ceil(min(left_s, POLL_INTERVAL_S))
         try:
-            answer: task_pb2.WaitTaskResponse = await call.agent.ask(
-                TaskServiceStub,
-                "WaitTask",
+            answer = await call.agent.ask(
                 task_pb2.WaitTaskRequest(upid=upid, timeout_seconds=seconds),
                 timeout_s=seconds + _MARGIN_S,
             )

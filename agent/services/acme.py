@@ -22,7 +22,6 @@ from .guest_rpc import task_user
 from .idempotency import current_idempotency_key
 from .registry import Registry
 
-Stub = acme_pb2_grpc.AcmeServiceStub
 _LETS_ENCRYPT = next(iter(DIRECTORIES.values()))
 
 
@@ -88,8 +87,7 @@ class AcmeService(acme_pb2_grpc.AcmeServiceServicer):
 
     async def GetAcmeSettings(self, request: pb.GetAcmeSettingsRequest, context: Any) -> pb.GetAcmeSettingsResponse:
         if node := self._forwarding.elsewhere(request.node):
-            answer: pb.GetAcmeSettingsResponse = await self._forwarding.call(node, Stub, "GetAcmeSettings", request)
-            return answer
+            return await self._forwarding.call(node, request)
         wanted, version = await self._ordering.wanted()
         return pb.GetAcmeSettingsResponse(
             account=wanted.account, names=wanted.names, version=version, plugin=wanted.plugin
@@ -99,25 +97,20 @@ class AcmeService(acme_pb2_grpc.AcmeServiceServicer):
         self, request: pb.UpdateAcmeSettingsRequest, context: Any
     ) -> pb.UpdateAcmeSettingsResponse:
         if node := self._forwarding.elsewhere(request.node):
-            answer: pb.UpdateAcmeSettingsResponse = await self._forwarding.call(
-                node, Stub, "UpdateAcmeSettings", request
-            )
-            return answer
+            return await self._forwarding.call(node, request)
         wanted = NodeAcmeConfig(request.account or DEFAULT_ACCOUNT, tuple(request.names), request.plugin or STANDALONE)
         await self._ordering.want(wanted, expected_version=request.expected_version)
         return pb.UpdateAcmeSettingsResponse()
 
     async def OrderCertificate(self, request: pb.OrderCertificateRequest, context: Any) -> pb.OrderCertificateResponse:
         if node := self._forwarding.elsewhere(request.node):
-            answer: pb.OrderCertificateResponse = await self._forwarding.call(node, Stub, "OrderCertificate", request)
-            return answer
+            return await self._forwarding.call(node, request)
         await self._ordering.require_orderable(force=request.force)
         return pb.OrderCertificateResponse(upid=self._start("acmenewcert", "", self._ordering.order))
 
     async def RenewCertificate(self, request: pb.RenewCertificateRequest, context: Any) -> pb.RenewCertificateResponse:
         if node := self._forwarding.elsewhere(request.node):
-            answer: pb.RenewCertificateResponse = await self._forwarding.call(node, Stub, "RenewCertificate", request)
-            return answer
+            return await self._forwarding.call(node, request)
         self._ordering.require_renewable(force=request.force)
         return pb.RenewCertificateResponse(upid=self._start("acmerenew", "", self._ordering.order))
 
@@ -125,8 +118,7 @@ class AcmeService(acme_pb2_grpc.AcmeServiceServicer):
         self, request: pb.RevokeCertificateRequest, context: Any
     ) -> pb.RevokeCertificateResponse:
         if node := self._forwarding.elsewhere(request.node):
-            answer: pb.RevokeCertificateResponse = await self._forwarding.call(node, Stub, "RevokeCertificate", request)
-            return answer
+            return await self._forwarding.call(node, request)
         self._ordering.require_renewable(force=True)
         return pb.RevokeCertificateResponse(upid=self._start("acmerevoke", "", self._ordering.revoke))
 

@@ -82,7 +82,7 @@ def _on_node(method: Callable[[Any, Any, Any], Awaitable[Any]]) -> Rpc:
     @wraps(method)
     async def rpc(self: "BackupService", request: Any, context: Any) -> Any:
         if node := self.forwarding.elsewhere(request.node):
-            return await self.forwarding.call(node, Stub, method.__name__, request, timeout_s=_FORWARD_TIMEOUT_S)
+            return await self.forwarding.call(node, request, timeout_s=_FORWARD_TIMEOUT_S)
         return await method(self, request, context)
 
     return rpc
@@ -155,7 +155,7 @@ class BackupService(backup_pb2_grpc.BackupServiceServicer):
             if request.node:
                 raise Refused(f"guest {vmid} is on {old.node}", remedy="restore it there, or to another ID")
             self.forwarding.require_first_hop(f"guest {vmid}")
-            return await self.forwarding.call(old.node, Stub, "RestoreBackup", request)
+            return await self.forwarding.call(old.node, request)
         self.forwarding.require_guests_here()
         if old and request.pool:
             await self._require_member(vmid, request.pool)
@@ -195,7 +195,7 @@ class BackupService(backup_pb2_grpc.BackupServiceServicer):
             raise InvalidInput("this is not the backup of a VM", field="archive")
         if (node := (await self._host.inventory.find_current(vmid)).node) != self._host.node():
             self.forwarding.require_first_hop(f"guest {vmid}")
-            return await self.forwarding.call(node, Stub, "RestoreBackupDisk", request)
+            return await self.forwarding.call(node, request)
         await authorize_rate(self._host, "restore", request.bytes_per_second)
         spec = DiskRestoreSpec(request.archive, request.disk, vmid, request.storage, request.bytes_per_second)
         work = partial(restore_disk, self._host, spec=spec)
@@ -222,7 +222,7 @@ class BackupService(backup_pb2_grpc.BackupServiceServicer):
         self, request: pb.DownloadBackupFileRequest, context: Any
     ) -> AsyncIterator[pb.DownloadBackupFileResponse]:
         if node := self.forwarding.elsewhere(request.node):
-            async for response in self.forwarding.stream(node, Stub, "DownloadBackupFile", request):
+            async for response in self.forwarding.stream(node, request):
                 yield response
             return
         async with aclosing(download(self._host, self._vm_files, request.archive, request.path)) as chunks:

@@ -17,8 +17,6 @@ from kvorum.v1 import certificate_pb2_grpc
 from .forwarding import Forwarding
 from .registry import Registry
 
-Stub = certificate_pb2_grpc.CertificateServiceStub
-
 
 class CertificateService(certificate_pb2_grpc.CertificateServiceServicer):
     def __init__(self, context: AgentContext, core: MembershipContext) -> None:
@@ -27,8 +25,7 @@ class CertificateService(certificate_pb2_grpc.CertificateServiceServicer):
 
     async def ListCertificates(self, request: pb.ListCertificatesRequest, context: Any) -> pb.ListCertificatesResponse:
         if node := self._forwarding.elsewhere(request.node):
-            answer: pb.ListCertificatesResponse = await self._forwarding.call(node, Stub, "ListCertificates", request)
-            return answer
+            return await self._forwarding.call(node, request)
         paths = self._core.paths
         own = gateway_socket.read_custom(paths)
         served = paths.gateway_pem.read_bytes() if paths.gateway_pem.exists() else b""
@@ -46,8 +43,7 @@ class CertificateService(certificate_pb2_grpc.CertificateServiceServicer):
 
     async def SetCertificate(self, request: pb.SetCertificateRequest, context: Any) -> pb.SetCertificateResponse:
         if node := self._forwarding.elsewhere(request.node):
-            answer: pb.SetCertificateResponse = await self._forwarding.call(node, Stub, "SetCertificate", request)
-            return answer
+            return await self._forwarding.call(node, request)
         before = gateway_socket.read_custom(self._core.paths)
         if before and not request.force:
             raise AlreadyExists("a custom certificate already exists", remedy="use force to replace it")
@@ -64,8 +60,7 @@ class CertificateService(certificate_pb2_grpc.CertificateServiceServicer):
         self, request: pb.DeleteCertificateRequest, context: Any
     ) -> pb.DeleteCertificateResponse:
         if node := self._forwarding.elsewhere(request.node):
-            answer: pb.DeleteCertificateResponse = await self._forwarding.call(node, Stub, "DeleteCertificate", request)
-            return answer
+            return await self._forwarding.call(node, request)
         gateway_socket.custom_path(self._core.paths).unlink(missing_ok=True)
         # Issuing a replacement needs the store. If it is unavailable, `keep_certified` retries later.
         with suppress(KvorumError):

@@ -43,8 +43,6 @@ def register(registry: Registry) -> None:
 
 
 class CloneService(GuestRpcService, clone_pb2_grpc.CloneServiceServicer):
-    stub = clone_pb2_grpc.CloneServiceStub
-
     def __init__(self, registry: Registry) -> None:
         super().__init__(registry.context, registry.guests)
         self._registry = registry

@@ -77,9 +77,9 @@ class ConsoleService(console_pb2_grpc.ConsoleServiceServicer):
     async def OpenGuestConsole(  # noqa: N802
         self, request: pb.OpenGuestConsoleRequest, context: Any
     ) -> pb.OpenGuestConsoleResponse:
-        file, answered = await self._owners.ask(Stub, "OpenGuestConsole", request)
+        file, answered = await self._owners.ask(request)
         if answered is not None:
-            return answered  # type: ignore[no-any-return]
+            return answered
         kind = KINDS.get(request.kind, Kind.terminal)
         place = ConsoleTarget(guest_resource(file.vmid), kind, request.port, request.width, request.height)
         if (await self._runtime.host.observe(file)).state is RunState.stopped:
@@ -88,13 +88,13 @@ class ConsoleService(console_pb2_grpc.ConsoleServiceServicer):
         return pb.OpenGuestConsoleResponse(console=self._open("OpenGuestConsole", str(file.vmid), place, request))
 
     async def OpenViewer(self, request: pb.OpenViewerRequest, context: Any) -> pb.OpenViewerResponse:  # noqa: N802
-        file, answered = await self._owners.ask(Stub, "OpenViewer", request)
+        file, answered = await self._owners.ask(request)
         if answered is not None:
             if request.proxy and answered.settings["type"] == "spice":
                 owner = urlsplit(answered.settings["proxy"]).hostname or ""
                 await self._spice.add_remote(answered.settings["host"], owner, valid_s=TICKET_S)
                 answered.settings["proxy"] = viewers.proxy_url(request.proxy)
-            return answered  # type: ignore[no-any-return]
+            return answered
         protocol = request.protocol or "spice"
         if protocol not in ("spice", "vnc"):
             raise InvalidInput(f"invalid protocol {protocol!r}", field="protocol", remedy="use spice or vnc")
@@ -141,8 +141,7 @@ class ConsoleService(console_pb2_grpc.ConsoleServiceServicer):
         node = parse_node_resource(request.name, field="name")
         if not self._forwarding.is_here(node):
             self._forwarding.require_first_hop(f"node {node}")
-            answer: pb.OpenNodeConsoleResponse = await self._forwarding.call(node, Stub, "OpenNodeConsole", request)
-            return answer
+            return await self._forwarding.call(node, request)
         kind = Kind.shell if current_caller().is_root else Kind.terminal
         if request.kind == pb.CONSOLE_KIND_DISPLAY:
             kind = Kind.display
@@ -157,8 +156,7 @@ class ConsoleService(console_pb2_grpc.ConsoleServiceServicer):
             self._consoles.look(request.ticket, name=request.name, user=request.user)
             return pb.VerifyConsoleTicketResponse()
         self._channel(node)
-        answer: pb.VerifyConsoleTicketResponse = await self._forwarding.call(node, Stub, "VerifyConsoleTicket", request)
-        return answer
+        return await self._forwarding.call(node, request)
 
     # Write to the context instead of yielding, because closing either direction must close both.
     async def AttachConsole(self, request_iterator: Any, context: Any) -> None:  # type: ignore[override]  # noqa: N802

@@ -22,8 +22,6 @@ def register(registry: Registry) -> None:
 
 
 class ContainerService(GuestRpcService, container_pb2_grpc.ContainerServiceServicer):
-    stub = container_pb2_grpc.ContainerServiceStub
-
     async def RunInContainer(self, request_iterator: Any, context: Any) -> None:  # type: ignore[override]  # noqa: N802
         first: pb.RunInContainerRequest = await anext(request_iterator)
         joined = "".join(first.command).encode()
@@ -40,7 +38,7 @@ class ContainerService(GuestRpcService, container_pb2_grpc.ContainerServiceServi
 
         if not self._forwarding.is_here(file.node):
             self._forwarding.require_first_hop(f"guest {file.vmid}")
-            async for response in self._forwarding.stream(file.node, self.stub, "RunInContainer", requests()):
+            async for response in self._forwarding.duplex(file.node, pb.RunInContainerRequest, requests()):
                 await context.write(response)
             return
         if (await self._host.observe(file)).state is not RunState.running:

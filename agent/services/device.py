@@ -9,6 +9,7 @@ from typing import Any
 
 from agent.devices import passthrough, sysfs
 from agent.store import edit
+from kvorum._internal.calls import Request, Response
 from kvorum.config import mappings
 from kvorum.config.limits import check_comment
 from kvorum.errors import AlreadyExists, InvalidInput, NotFound, Refused
@@ -32,14 +33,14 @@ class DeviceService(device_pb2_grpc.DeviceServiceServicer):
 
     async def ListHostDevices(self, request: pb.ListHostDevicesRequest, context: Any) -> Any:
         mappings.file_path(request.kind)
-        if (response := await self._forward(request.node, "ListHostDevices", request)) is not None:
+        if (response := await self._forward(request.node, request)) is not None:
             return response
         devices = await asyncio.to_thread(sysfs.scan, request.kind)
         return pb.ListHostDevicesResponse(devices=[pb.HostDevice(**asdict(device)) for device in devices])
 
     async def ListMappings(self, request: pb.ListMappingsRequest, context: Any) -> Any:
         kind, node = request.kind, request.check_node
-        if node and (response := await self._forward(node_resource(node), "ListMappings", request)) is not None:
+        if node and (response := await self._forward(node_resource(node), request)) is not None:
             return response
         content, version = await edit.load(self._store, mappings.file_path(kind))
         devices = await asyncio.to_thread(sysfs.scan, kind) if node else []
@@ -84,12 +85,12 @@ class DeviceService(device_pb2_grpc.DeviceServiceServicer):
         await edit.change(self._store, mappings.file_path(request.kind), delete, reason="delete mapping")
         return pb.DeleteMappingResponse()
 
-    async def _forward(self, resource: str, method: str, request: Any) -> Any:
+    async def _forward(self, resource: str, request: Request[Response]) -> Response | None:
         node = parse_node_resource(resource, field="node")
         if self._forwarding.is_here(node):
             return None
         self._forwarding.require_first_hop(f"node {node}")
-        return await self._forwarding.call(node, device_pb2_grpc.DeviceServiceStub, method, request)
+        return await self._forwarding.call(node, request)
 
 
 def _existing(kind: str, content: bytes, name: str) -> mappings.DeviceMapping:

@@ -32,8 +32,6 @@ def register(registry: Registry) -> None:
 
 
 class DiskService(GuestRpcService, disk_pb2_grpc.DiskServiceServicer):
-    stub = disk_pb2_grpc.DiskServiceStub
-
     @guest_task
     async def ResizeDisk(self, request: pb.ResizeDiskRequest, context: Any, file: GuestFile) -> GuestTask:
         if not 0 < request.size_bytes <= SIZE_MAX:

@@ -41,8 +41,6 @@ def register(registry: Registry) -> None:
 
 
 class DrainService(GuestRpcService, drain_pb2_grpc.DrainServiceServicer):
-    stub = drain_pb2_grpc.DrainServiceStub
-
     def __init__(self, context: AgentContext, runtime: GuestRuntime) -> None:
         super().__init__(context, runtime)
         self._context = context
@@ -113,8 +111,7 @@ class DrainService(GuestRpcService, drain_pb2_grpc.DrainServiceServicer):
 
     async def PlanDrain(self, request: pb.PlanDrainRequest, context: Any) -> pb.PlanDrainResponse:  # noqa: N802
         if node := self._forwarding.elsewhere(request.node):
-            answer: pb.PlanDrainResponse = await self._forwarding.call(node, self.stub, "PlanDrain", request)
-            return answer
+            return await self._forwarding.call(node, request)
         response = pb.PlanDrainResponse()
         for step in await self._drain(await self._spec(request)).plan(now=time.time(), maintenance=request.maintenance):
             target = node_resource(step.target) if step.target else ""
@@ -123,8 +120,7 @@ class DrainService(GuestRpcService, drain_pb2_grpc.DrainServiceServicer):
 
     async def DrainNode(self, request: pb.DrainNodeRequest, context: Any) -> pb.DrainNodeResponse:  # noqa: N802
         if node := self._forwarding.elsewhere(request.node):
-            answer: pb.DrainNodeResponse = await self._forwarding.call(node, self.stub, "DrainNode", request)
-            return answer
+            return await self._forwarding.call(node, request)
         return pb.DrainNodeResponse(task=self._start(await self._spec(request, request.max_workers)))
 
     async def resume(self, arguments: Mapping[str, str]) -> None:

@@ -15,6 +15,7 @@ from agent.guests.context import OperationContext
 from agent.guests.inventory import GuestFile
 from agent.store.edit import load
 from agent.tasks import TaskHandle
+from kvorum._internal.calls import Request, Response
 from kvorum.config.sdn import zones_by_vnet
 from kvorum.errors import InvalidInput, NotFound
 from kvorum.firewall import values
@@ -133,7 +134,7 @@ class FirewallService(firewall_pb2_grpc.FirewallServiceServicer):
 
     async def GetFirewallStatus(self, request: pb.GetFirewallStatusRequest, context: Any) -> Any:
         scope = Scope.parse(request.name)
-        if response := await self._forward(scope, "GetFirewallStatus", request):
+        if response := await self._forward(scope, request):
             return response
         await self._enforcer.try_sync()
         compiled = self._enforcer.compiled
@@ -156,7 +157,7 @@ class FirewallService(firewall_pb2_grpc.FirewallServiceServicer):
     async def ExplainPacket(self, request: pb.ExplainPacketRequest, context: Any) -> Any:
         scope, packet = Scope.parse(request.name), _packet(request)
         direction = values.choice(request.direction, DIRECTIONS[scope.level], "direction")
-        if response := await self._forward(scope, "ExplainPacket", request):
+        if response := await self._forward(scope, request):
             return response
         await self._enforcer.sync()
         rule = self._enforcer.compiled.explain(scope, direction, packet)
@@ -166,7 +167,7 @@ class FirewallService(firewall_pb2_grpc.FirewallServiceServicer):
         scope = Scope.parse(request.name)
         if scope.level == "vnet":
             raise InvalidInput("a vnet has no log of its own", field="name", remedy="read the log of a node")
-        if response := await self._forward(scope, "GetFirewallLog", request):
+        if response := await self._forward(scope, request):
             return response
         return pb.GetFirewallLogResponse(lines=await logged_packets(scope.id if scope.level == "guest" else "node"))
 
@@ -186,10 +187,10 @@ class FirewallService(firewall_pb2_grpc.FirewallServiceServicer):
             raise NotFound(f"node {scope.id} does not exist", remedy="see 'kvorum node list'")
         return scope.id or self._forwarding.node
 
-    async def _forward(self, scope: Scope, method: str, request: Any) -> Any:
+    async def _forward(self, scope: Scope, request: Request[Response]) -> Response | None:
         """Return the response of the enforcing node, or None if that is this node."""
         node = self._forwarding.elsewhere(f"nodes/{await self._node_of(scope)}")
-        return node and await self._forwarding.call(node, firewall_pb2_grpc.FirewallServiceStub, method, request)
+        return await self._forwarding.call(node, request) if node else None
 
 
 def _optional(request: Any, field: str) -> int | None:

@@ -6,7 +6,7 @@ A call is forwarded at most once. This prevents a loop between two nodes that di
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import grpc
 
@@ -14,6 +14,7 @@ from agent.access.caller import current_caller, forwarded
 from agent.context import AgentContext
 from agent.rpc.errors import unreachable
 from agent.tasks import unused_parameters
+from kvorum._internal.calls import Request, Response, rpc_of
 from kvorum.errors import KvorumError, NotFound, Refused
 from kvorum.ids import NodeName, parse_node_resource
 from kvorum.rpc import UNUSED_PARAMETERS_KEY
@@ -26,8 +27,6 @@ log = logging.getLogger(__name__)
 CALL_TIMEOUT_S = 30.0
 # Short, so that an unreachable node does not stall list calls.
 FAN_OUT_TIMEOUT_S = 2.0
-
-Answer = TypeVar("Answer")
 
 
 class Forwarding:
@@ -68,23 +67,30 @@ class Forwarding:
                 remedy="choose another node from 'kvorum node list'",
             )
 
-    async def call(
-        self, node: str, stub: Callable[[Any], Any], method: str, request: Any, *, timeout_s: float = CALL_TIMEOUT_S
-    ) -> Any:
+    async def call(self, node: str, request: Request[Response], *, timeout_s: float = CALL_TIMEOUT_S) -> Response:
         """Call another agent and return its response or raise its error. Raises Unreachable on timeout."""
         try:
             channel = await self._context.peers.reach(node)
             unused = [(UNUSED_PARAMETERS_KEY, names)] if (names := unused_parameters.get()) else []
-            return await getattr(stub(channel), method)(
+            response: Response = await _method(channel, type(request))(
                 request, timeout=timeout_s, metadata=(*forwarded(), *forwarded_key(), *unused)
             )
+            return response
         except grpc.aio.AioRpcError as error:
             raise unreachable(error, node) from error
 
-    async def stream(self, node: str, stub: Callable[[Any], Any], method: str, request: Any) -> AsyncIterator[Any]:
+    def stream(self, node: str, request: Request[Response]) -> AsyncIterator[Response]:
+        return self._stream(node, type(request), request)
+
+    def duplex(
+        self, node: str, request_type: type[Request[Response]], requests: AsyncIterator[Request[Response]]
+    ) -> AsyncIterator[Response]:
+        return self._stream(node, request_type, requests)
+
+    async def _stream(self, node: str, request_type: type, request: object) -> AsyncIterator[Any]:
         call = None
         try:
-            call = getattr(stub(await self._context.peers.reach(node)), method)(request, metadata=forwarded())
+            call = _method(await self._context.peers.reach(node), request_type)(request, metadata=forwarded())
             async for answer in call:
                 yield answer
         except grpc.aio.AioRpcError as error:
@@ -97,29 +103,29 @@ class Forwarding:
     async def send(
         self,
         node: str,
-        stub: Callable[[Any], Any],
-        method: str,
-        requests: AsyncIterator[Any],
+        request_type: type[Request[Response]],
+        requests: AsyncIterator[Request[Response]],
         *,
         opened: Callable[[], Awaitable[None]],
-    ) -> Any:
+    ) -> Response:
         """Forward a client-streaming call without a timeout and return the response.
 
         `opened` is called when the node has accepted the first request and is ready for the rest.
         """
         try:
-            channel = self._context.peers.agent(node)
-            return await send_stream(getattr(stub(channel), method)(metadata=forwarded()), requests, opened=opened)
+            call = _method(self._context.peers.agent(node), request_type)(metadata=forwarded())
+            response: Response = await send_stream(call, requests, opened=opened)
+            return response
         except grpc.aio.AioRpcError as error:
             raise unreachable(error, node) from error
 
     async def ask_all(
-        self, nodes: Sequence[str], stub: Callable[[Any], Any], method: str, request_for: Callable[[str], Any]
-    ) -> tuple[dict[str, Any], list[str]]:
+        self, nodes: Sequence[str], request_for: Callable[[str], Request[Response]]
+    ) -> tuple[dict[str, Response], list[str]]:
         """Call nodes concurrently with a short timeout. Return the responses by node and the nodes that failed."""
 
-        async def ask(node: str) -> Any:
-            return await self.call(node, stub, method, request_for(node), timeout_s=FAN_OUT_TIMEOUT_S)
+        async def ask(node: str) -> Response:
+            return await self.call(node, request_for(node), timeout_s=FAN_OUT_TIMEOUT_S)
 
         results = await asyncio.gather(*(ask(node) for node in nodes), return_exceptions=True)
         answers, silent = {}, []
@@ -140,3 +146,8 @@ class Forwarding:
         except NotFound:
             return []
         return sorted(NodeName(entry.path.rpartition("/")[2]) for entry in entries)
+
+
+def _method(channel: object, request_type: type) -> Any:
+    stub, name = rpc_of(request_type)
+    return getattr(stub(channel), name)

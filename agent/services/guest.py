@@ -48,6 +48,7 @@ from agent.store import ha_resources
 from agent.tasks import TaskHandle, undoing
 from agent.tasks.queue import QUEUE_TIMEOUT_S, TASK_QUEUE_TIMEOUT_S
 from ha.lease_state import ORDER_KEY
+from kvorum._internal.calls import Request, Response
 from kvorum.config.pending import effective
 from kvorum.errors import AlreadyExists, InvalidInput, KvorumError, NotFound, Unsupported
 from kvorum.ids import (
@@ -76,8 +77,6 @@ OBSERVE_TIMEOUT_S = 10.0
 RESPONSE_MARGIN_S = 2.0
 MAX_UPDATE_QUEUE_S = 300.0
 
-Stub = guest_pb2_grpc.GuestServiceStub
-
 
 def register(registry: Registry) -> None:
     guest_pb2_grpc.add_GuestServiceServicer_to_server(GuestService(registry.context, registry.guests), registry.server)
@@ -87,8 +86,6 @@ def register(registry: Registry) -> None:
 
 
 class GuestService(GuestRpcService, guest_pb2_grpc.GuestServiceServicer):
-    stub = guest_pb2_grpc.GuestServiceStub
-
     async def GetGuest(self, request: pb.GetGuestRequest, context: Any) -> pb.GetGuestResponse:
         file = await self.find(request.name)
         if request.view == pb.GUEST_VIEW_BASIC:
@@ -96,10 +93,7 @@ class GuestService(GuestRpcService, guest_pb2_grpc.GuestServiceServicer):
         if not self._forwarding.is_here(file.node):
             self._forwarding.require_first_hop(f"guest {file.vmid}")
             try:
-                answer: pb.GetGuestResponse = await self._forwarding.call(
-                    file.node, Stub, "GetGuest", request, timeout_s=5
-                )
-                return answer
+                return await self._forwarding.call(file.node, request, timeout_s=5)
             except KvorumError as error:
                 if error.reason != "UNREACHABLE":
                     raise
@@ -144,8 +138,7 @@ class GuestService(GuestRpcService, guest_pb2_grpc.GuestServiceServicer):
         node = parse_node_resource(request.node) if request.node else self._forwarding.node
         if not self._forwarding.is_here(node):
             self._forwarding.require_first_hop(f"node {node}")
-            answer: pb.CreateGuestResponse = await self._forwarding.call(node, Stub, "CreateGuest", request)
-            return answer
+            return await self._forwarding.call(node, request)
         self._forwarding.require_guests_here()
         vmid = parse_vmid(request.vmid)
         kind = next((kind for kind, value in KINDS.items() if value == request.kind), None)
@@ -240,12 +233,12 @@ class GuestService(GuestRpcService, guest_pb2_grpc.GuestServiceServicer):
         await unlock_guest(self._host, file.vmid)
         return pb.UnlockGuestResponse()
 
-    async def forward(self, file: GuestFile, method: str, request: Any) -> Any:
+    async def forward(self, file: GuestFile, request: Request[Response]) -> Response | None:
         """Forward a call to the owner. The deletion of a removed node's guest is handled here instead."""
         try:
-            return await super().forward(file, method, request)
+            return await super().forward(file, request)
         except NotFound as error:
-            if method == "DeleteGuest" and error.details.get("non_member") == file.node:
+            if type(request).__name__ == "DeleteGuestRequest" and error.details.get("non_member") == file.node:
                 return None
             raise
 
@@ -458,7 +451,7 @@ class GuestService(GuestRpcService, guest_pb2_grpc.GuestServiceServicer):
                 node=node_resource(node), kind=request.kind, page_size=request.page_size, page_token=request.page_token
             )
 
-        answers, silent = await self._forwarding.ask_all(nodes, Stub, "ListGuests", page_of)
+        answers, silent = await self._forwarding.ask_all(nodes, page_of)
         found: dict[Vmid, ObservedState | pb.Guest | None] = {}
         for answer in answers.values():
             found |= {Vmid(guest.vmid): guest for guest in answer.guests if guest.state != UNKNOWN_STATE}

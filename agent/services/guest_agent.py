@@ -21,8 +21,6 @@ from .guest_runtime import GuestRuntime
 from .owner_routing import OwnerRouter
 from .registry import Registry
 
-Stub = guest_agent_pb2_grpc.GuestAgentServiceStub
-
 COMMANDS = {
     pb.GUEST_AGENT_FACTS_UNSPECIFIED: "guest-ping",
     pb.GUEST_AGENT_FACTS_NETWORK_INTERFACES: "guest-network-get-interfaces",
@@ -79,25 +77,25 @@ class GuestAgentService(guest_agent_pb2_grpc.GuestAgentServiceServicer):
                 field="facts",
                 remedy="send the request to a node with a newer version",
             )
-        file, answered = await self._owners.ask(Stub, "GetGuestAgentFacts", request)
+        file, answered = await self._owners.ask(request)
         if answered is not None:
-            return answered  # type: ignore[no-any-return]
+            return answered
         reply = await self._ask(file, guest_agent.command(name))
         return pb.GetGuestAgentFactsResponse(json=msgspec.json.encode(reply).decode())
 
     async def ExecuteInGuest(self, request: pb.ExecuteInGuestRequest, context: Any) -> pb.ExecuteInGuestResponse:
         order = guest_agent.execute(request.command, request.input)
-        file, answered = await self._owners.ask(Stub, "ExecuteInGuest", request)
+        file, answered = await self._owners.ask(request)
         if answered is not None:
-            return answered  # type: ignore[no-any-return]
+            return answered
         return pb.ExecuteInGuestResponse(pid=guest_agent.parse_exec_pid(await self._ask(file, order)))
 
     async def GetGuestExecution(
         self, request: pb.GetGuestExecutionRequest, context: Any
     ) -> pb.GetGuestExecutionResponse:
-        file, answered = await self._owners.ask(Stub, "GetGuestExecution", request)
+        file, answered = await self._owners.ask(request)
         if answered is not None:
-            return answered  # type: ignore[no-any-return]
+            return answered
         found = guest_agent.parse_exec_status(
             await self._ask(file, guest_agent.command("guest-exec-status", pid=request.pid))
         )
@@ -112,7 +110,7 @@ class GuestAgentService(guest_agent_pb2_grpc.GuestAgentServiceServicer):
         )
 
     async def GetGuestFile(self, request: pb.GetGuestFileRequest, context: Any) -> Any:
-        file, answered = await self._owners.ask(Stub, "GetGuestFile", request, timeout_s=FORWARD_SLOW_S)
+        file, answered = await self._owners.ask(request, timeout_s=FORWARD_SLOW_S)
         if answered is not None:
             return answered
         async with _time_limit(file):
@@ -125,20 +123,20 @@ class GuestAgentService(guest_agent_pb2_grpc.GuestAgentServiceServicer):
         return pb.GetGuestFileResponse(content=content, truncated=is_truncated)
 
     async def WriteGuestFile(self, request: pb.WriteGuestFileRequest, context: Any) -> Any:
-        file, answered = await self._owners.ask(Stub, "WriteGuestFile", request, timeout_s=FORWARD_SLOW_S)
+        file, answered = await self._owners.ask(request, timeout_s=FORWARD_SLOW_S)
         if answered is None:
             await guest_files.write(partial(self._ask, file), request.path, request.content)
         return pb.WriteGuestFileResponse()
 
     async def SetGuestPassword(self, request: pb.SetGuestPasswordRequest, context: Any) -> Any:
         order = guest_agent.set_password(request.username, request.password, is_crypted=request.crypted)
-        file, answered = await self._owners.ask(Stub, "SetGuestPassword", request)
+        file, answered = await self._owners.ask(request)
         if answered is None:
             await self._ask(file, order)
         return pb.SetGuestPasswordResponse()
 
     async def GetGuestFreezeStatus(self, request: pb.GetGuestFreezeStatusRequest, context: Any) -> Any:
-        file, answered = await self._owners.ask(Stub, "GetGuestFreezeStatus", request)
+        file, answered = await self._owners.ask(request)
         if answered is not None:
             return answered
         status = await self._ask(file, guest_agent.command("guest-fsfreeze-status"))
@@ -146,7 +144,7 @@ class GuestAgentService(guest_agent_pb2_grpc.GuestAgentServiceServicer):
 
     async def ManageGuestFileSystems(self, request: pb.ManageGuestFileSystemsRequest, context: Any) -> Any:
         order = _command(FILE_SYSTEM_COMMANDS, request.action, "action")
-        file, answered = await self._owners.ask(Stub, "ManageGuestFileSystems", request, timeout_s=FORWARD_SLOW_S)
+        file, answered = await self._owners.ask(request, timeout_s=FORWARD_SLOW_S)
         if answered is not None:
             return answered
         # A thaw must not wait for other guests' trims.
@@ -157,7 +155,7 @@ class GuestAgentService(guest_agent_pb2_grpc.GuestAgentServiceServicer):
 
     async def RequestGuestPowerChange(self, request: pb.RequestGuestPowerChangeRequest, context: Any) -> Any:
         order = _command(POWER_COMMANDS, request.change, "change")
-        file, answered = await self._owners.ask(Stub, "RequestGuestPowerChange", request)
+        file, answered = await self._owners.ask(request)
         if answered is None:
             # Success looks like a guest agent that does not run, so first check that it does.
             await self._ask(file, guest_agent.command("guest-ping"))

@@ -49,8 +49,6 @@ def register(registry: Registry) -> None:
 
 
 class GuestFactsService(GuestRpcService, guest_facts_pb2_grpc.GuestFactsServiceServicer):
-    stub = guest_facts_pb2_grpc.GuestFactsServiceStub
-
     def __init__(self, context: AgentContext, runtime: GuestRuntime) -> None:
         super().__init__(context, runtime)
         # By guest ID: when the guest was asked, and its answer.
@@ -78,7 +76,7 @@ class GuestFactsService(GuestRpcService, guest_facts_pb2_grpc.GuestFactsServiceS
 
     async def ListGuestAddresses(self, request: pb.ListGuestAddressesRequest, context: Any) -> Any:
         if node := self._forwarding.elsewhere(request.node):
-            return await self._forwarding.call(node, self.stub, "ListGuestAddresses", request)
+            return await self._forwarding.call(node, request)
         principal = await current_authorizer().principal()
         may_see = principal.judge("VM.Audit")
         may_ask = principal.judge("VM.GuestAgent.Audit", "VM.GuestAgent.Unrestricted", is_any_enough=True)

@@ -3,12 +3,13 @@
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from dataclasses import dataclass, field
 from functools import wraps
-from typing import Any, ClassVar
+from typing import Any
 
 from agent.access.caller import CallerKind, current_caller
 from agent.context import AgentContext
 from agent.guests.inventory import GuestFile, Inventory
 from agent.tasks import TaskHandle
+from kvorum._internal.calls import Request, Response
 from kvorum.errors import Refused
 from kvorum.ids import parse_guest_place, parse_guest_resource
 
@@ -31,9 +32,7 @@ class GuestTask:
 
 
 class GuestRpcService:
-    """Base class of services that use `on_owner` or `guest_task`. Set `stub` to the service's generated stub class."""
-
-    stub: ClassVar[Any]
+    """Base class of services that use `on_owner` or `guest_task`."""
 
     def __init__(self, context: AgentContext, runtime: GuestRuntime) -> None:
         self._tasks = context.tasks
@@ -46,7 +45,7 @@ class GuestRpcService:
     async def find(self, name: str) -> GuestFile:
         return await find_guest(self._inventory, name)
 
-    async def forward(self, file: GuestFile, method: str, request: Any) -> Any:
+    async def forward(self, file: GuestFile, request: Request[Response]) -> Response | None:
         """Return the response of the guest's owner, or None if this node is the owner."""
         if self._forwarding.is_here(file.node):
             return None
@@ -54,7 +53,7 @@ class GuestRpcService:
             # HA commands are node-local: a stop must not follow a guest that has moved to another node.
             raise Refused(f"guest {file.vmid} belongs to {file.node}")
         self._forwarding.require_first_hop(f"guest {file.vmid}")
-        return await self._forwarding.call(file.node, self.stub, method, request)
+        return await self._forwarding.call(file.node, request)
 
     def start_task(self, vmid: int, task: GuestTask) -> str:
         """Start a task as the caller, with the request's idempotency key, and return its UPID."""
@@ -79,7 +78,7 @@ def on_owner(method: Callable[[Any, Any, Any, GuestFile], Awaitable[Any]]) -> Rp
     @wraps(method)
     async def rpc(self: GuestRpcService, request: Any, context: Any) -> Any:
         file = await self.find(request.name)
-        response = await self.forward(file, method.__name__, request)
+        response = await self.forward(file, request)
         return await method(self, request, context, file) if response is None else response
 
     return rpc

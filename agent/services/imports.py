@@ -32,8 +32,6 @@ def register(registry: Registry) -> None:
 
 
 class ImportService(NodeRpcService, rpc.ImportServiceServicer):
-    stub = rpc.ImportServiceStub
-
     async def _index(self) -> image_index.ImageIndex:
         content, version = await edit.load(self._host.store, image_index.PATH)
         cache = self._context.paths.tasks.with_name("image-index.json")

@@ -22,7 +22,6 @@ from kvorum.v1 import metric_server_pb2_grpc
 from .forwarding import Forwarding
 from .registry import Registry
 
-Stub = metric_server_pb2_grpc.MetricServerServiceStub
 # About 25 MB.
 VALUES_MAX = 500_000
 EXPORT_TIMEOUT_S = 20.0
@@ -116,7 +115,7 @@ class MetricServerService(metric_server_pb2_grpc.MetricServerServiceServicer):
                 return await self.ListMetricValues(one, context)
             try:
                 if online[node]:
-                    return await self._forwarding.call(node, Stub, "ListMetricValues", one, timeout_s=EXPORT_TIMEOUT_S)
+                    return await self._forwarding.call(node, one, timeout_s=EXPORT_TIMEOUT_S)
             except InvalidInput:
                 raise
             except KvorumError:

@@ -28,8 +28,6 @@ from .forwarding import Forwarding
 from .guest_runtime import GuestRuntime
 from .registry import Registry
 
-Stub = metrics_pb2_grpc.MetricsServiceStub
-
 CLUSTER_GRAPH_CACHE_S = 55.0
 _FRAMES = {
     pb.TIMEFRAME_UNSPECIFIED: Timeframe.hour,
@@ -63,8 +61,7 @@ class MetricsService(metrics_pb2_grpc.MetricsServiceServicer):
         node = parse_node_resource(request.name, field="name")
         if not self._forwarding.is_here(node):
             self._forwarding.require_first_hop(f"node {node}")
-            answer: pb.GetNodeGraphResponse = await self._forwarding.call(node, Stub, "GetNodeGraph", request)
-            return answer
+            return await self._forwarding.call(node, request)
         graph = await self._graph(Subject.node, "", request.timeframe)
         return pb.GetNodeGraphResponse(graph=to_message(graph, is_maximum=request.maximum))
 
@@ -84,8 +81,6 @@ class MetricsService(metrics_pb2_grpc.MetricsServiceServicer):
         here = self._forwarding.node
         answers, _ = await self._forwarding.ask_all(
             [one.name for one in members if one.connected and one.name != here],
-            Stub,
-            "GetNodeGraph",
             lambda node: pb.GetNodeGraphRequest(name=node_resource(node), timeframe=timeframe),
         )
         graphs = [one.graph for one in answers.values()] + [own for one in members if one.name == here]
@@ -97,16 +92,14 @@ class MetricsService(metrics_pb2_grpc.MetricsServiceServicer):
 
     async def GetLoadAverage(self, request: pb.GetLoadAverageRequest, context: Any) -> pb.GetLoadAverageResponse:
         if node := self._forwarding.elsewhere(request.name):
-            answer: pb.GetLoadAverageResponse = await self._forwarding.call(node, Stub, "GetLoadAverage", request)
-            return answer
+            return await self._forwarding.call(node, request)
         return pb.GetLoadAverageResponse(averages=os.getloadavg())
 
     async def GetStorageGraph(self, request: pb.GetStorageGraphRequest, context: Any) -> pb.GetStorageGraphResponse:
         node = parse_node_resource(request.node)
         if not self._forwarding.is_here(node):
             self._forwarding.require_first_hop(f"node {node}")
-            answer: pb.GetStorageGraphResponse = await self._forwarding.call(node, Stub, "GetStorageGraph", request)
-            return answer
+            return await self._forwarding.call(node, request)
         graph = await self._graph(Subject.storage, request.storage, request.timeframe)
         return pb.GetStorageGraphResponse(graph=to_message(graph, is_maximum=request.maximum))
 
@@ -119,8 +112,7 @@ class MetricsService(metrics_pb2_grpc.MetricsServiceServicer):
         file = await self._inventory.find(vmid)
         if not self._forwarding.is_here(file.node):
             self._forwarding.require_first_hop(f"guest {vmid}")
-            answer: pb.GetGuestGraphResponse = await self._forwarding.call(file.node, Stub, "GetGuestGraph", request)
-            return answer
+            return await self._forwarding.call(file.node, request)
         # If local data covers the whole period, other nodes have nothing to add.
         if not graph.points or min(graph.points) > graph.start_s:
             # Skip offline nodes, which would delay the graph of every guest newer than the time frame.
@@ -129,7 +121,7 @@ class MetricsService(metrics_pb2_grpc.MetricsServiceServicer):
             wanted = pb.GetGuestGraphRequest(
                 name=guest_resource(vmid), timeframe=request.timeframe, maximum=request.maximum, here=True
             )
-            answers, _ = await self._forwarding.ask_all(others, Stub, "GetGuestGraph", lambda _node: wanted)
+            answers, _ = await self._forwarding.ask_all(others, lambda _node: wanted)
             for one in answers.values():
                 fill_gaps(found, one.graph)
         return pb.GetGuestGraphResponse(graph=found)

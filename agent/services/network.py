@@ -35,8 +35,6 @@ def register(registry: Registry) -> None:
 
 
 class NetworkService(NodeRpcService, network_pb2_grpc.NetworkServiceServicer):
-    stub = network_pb2_grpc.NetworkServiceStub
-
     def __init__(self, registry: Registry, network: HostNetwork) -> None:
         super().__init__(registry)
         self._network, self._files = network, network.files

@@ -38,7 +38,6 @@ from .registry import Registry
 
 log = logging.getLogger(__name__)
 
-Stub = node_pb2_grpc.NodeServiceStub
 
 SYSTEMCTL_TIMEOUT_S = 20.0
 
@@ -70,8 +69,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
 
     async def GetNodeTime(self, request: pb.GetNodeTimeRequest, context: Any) -> pb.GetNodeTimeResponse:
         if node := self._forwarding.elsewhere(request.node):
-            answer: pb.GetNodeTimeResponse = await self._forwarding.call(node, Stub, "GetNodeTime", request)
-            return answer
+            return await self._forwarding.call(node, request)
         service = await clock.time_service()
         now = int(time.time())
         # Follows a change made with timedatectl.
@@ -87,7 +85,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
 
     async def SetNodeTimeZone(self, request: pb.SetNodeTimeZoneRequest, context: Any) -> Any:
         if node := self._forwarding.elsewhere(request.node):
-            return await self._forwarding.call(node, Stub, "SetNodeTimeZone", request)
+            return await self._forwarding.call(node, request)
         try:
             async with self._setting_zone:
                 await asyncio.to_thread(facts.set_timezone, request.timezone)
@@ -97,13 +95,12 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
 
     async def GetNodeFacts(self, request: pb.GetNodeFactsRequest, context: Any) -> Any:
         if node := self._forwarding.elsewhere(request.node):
-            return await self._forwarding.call(node, Stub, "GetNodeFacts", request)
+            return await self._forwarding.call(node, request)
         return await asyncio.to_thread(_facts)
 
     async def GetNodeDns(self, request: pb.GetNodeDnsRequest, context: Any) -> pb.GetNodeDnsResponse:
         if node := self._forwarding.elsewhere(request.node):
-            answer: pb.GetNodeDnsResponse = await self._forwarding.call(node, Stub, "GetNodeDns", request)
-            return answer
+            return await self._forwarding.call(node, request)
         try:
             text = await asyncio.to_thread(facts.RESOLV_CONF.read_text)
         except FileNotFoundError:
@@ -115,10 +112,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         self, request: pb.ListNetworkInterfacesRequest, context: Any
     ) -> pb.ListNetworkInterfacesResponse:
         if node := self._forwarding.elsewhere(request.node):
-            answer: pb.ListNetworkInterfacesResponse = await self._forwarding.call(
-                node, Stub, "ListNetworkInterfaces", request
-            )
-            return answer
+            return await self._forwarding.call(node, request)
         try:
             found = await asyncio.to_thread(facts.interfaces)
         except OSError as error:
@@ -129,8 +123,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
 
     async def ListGuestTraffic(self, request: pb.ListGuestTrafficRequest, context: Any) -> pb.ListGuestTrafficResponse:
         if node := self._forwarding.elsewhere(request.node):
-            answer: pb.ListGuestTrafficResponse = await self._forwarding.call(node, Stub, "ListGuestTraffic", request)
-            return answer
+            return await self._forwarding.call(node, request)
         response = pb.ListGuestTrafficResponse()
         for driver in self._runtime.host.drivers.values():
             if not isinstance(driver, CounterSource):
@@ -146,8 +139,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
 
     async def ListNodeChecks(self, request: pb.ListNodeChecksRequest, context: Any) -> pb.ListNodeChecksResponse:
         if node := self._forwarding.elsewhere(request.node):
-            answer: pb.ListNodeChecksResponse = await self._forwarding.call(node, Stub, "ListNodeChecks", request)
-            return answer
+            return await self._forwarding.call(node, request)
         async with self._diagnosing:
             checks = await diagnose(self._context.paths, self._context.accelerator)
         if identity := self._context.identity():
@@ -158,8 +150,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         if request.boot and not request.node and not self._runs_guests():
             return pb.StartAllGuestsResponse()
         if node := self._forwarding.elsewhere(request.node):
-            answer: pb.StartAllGuestsResponse = await self._forwarding.call(node, Stub, "StartAllGuests", request)
-            return answer
+            return await self._forwarding.call(node, request)
         host, tasks = self._runtime.host, self._context.tasks
         owned = [file for file in await host.inventory.all(linearizable=True) if file.node == host.node()]
         files = bulk_power.start_candidates(bulk_power.select(owned, request.vmids), force=request.force)
@@ -173,8 +164,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         if request.shutdown and not request.node and not self._runs_guests():
             return pb.StopAllGuestsResponse()
         if node := self._forwarding.elsewhere(request.node):
-            answer: pb.StopAllGuestsResponse = await self._forwarding.call(node, Stub, "StopAllGuests", request)
-            return answer
+            return await self._forwarding.call(node, request)
         host, tasks = self._runtime.host, self._context.tasks
         files = bulk_power.select(await host.inventory.of_node(host.node()), request.vmids)
         bulk = bulk_power.BulkPower(host, tasks, task_user(), request.max_workers or len(files))
@@ -194,8 +184,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
     async def ShutdownNode(self, request: pb.ShutdownNodeRequest, context: Any) -> pb.ShutdownNodeResponse:
         named = parse_node_resource(request.name, field="name")
         if node := self._forwarding.elsewhere(named):
-            answer: pb.ShutdownNodeResponse = await self._forwarding.call(node, Stub, "ShutdownNode", request)
-            return answer
+            return await self._forwarding.call(node, request)
         if not await asyncio.to_thread(self._systemd.is_dir):
             raise Unsupported(f"cannot shut down {named}: it does not run systemd", remedy="shut it down manually")
         verb = "reboot" if request.reboot else "poweroff"

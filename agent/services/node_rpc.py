@@ -1,7 +1,7 @@
 """A decorator for RPCs that run on the node in `request.node`."""
 
 from functools import wraps
-from typing import Any, ClassVar
+from typing import Any
 
 from .forwarding import Forwarding
 from .guest_rpc import Rpc, Work, task_user
@@ -10,9 +10,7 @@ from .registry import Registry
 
 
 class NodeRpcService:
-    """Base class of services that use `on_node`. Set `stub` to the service's generated stub class."""
-
-    stub: ClassVar[Any]
+    """Base class of services that use `on_node`."""
 
     def __init__(self, registry: Registry) -> None:
         self._host = registry.guests.host
@@ -28,7 +26,7 @@ def on_node(method: Rpc) -> Rpc:
     @wraps(method)
     async def rpc(self: NodeRpcService, request: Any, context: Any) -> Any:
         if node := self.forwarding.elsewhere(request.node):
-            return await self.forwarding.call(node, self.stub, method.__name__, request)
+            return await self.forwarding.call(node, request)
         return await method(self, request, context)
 
     return rpc

@@ -30,8 +30,6 @@ def register(registry: Registry) -> None:
 
 
 class NodeStorageService(NodeRpcService, rpc.NodeStorageServiceServicer):
-    stub = rpc.NodeStorageServiceStub
-
     @on_node
     async def ListStorageSources(
         self, request: pb.ListStorageSourcesRequest, context: Any

@@ -7,7 +7,6 @@ from agent.store.edit import load
 from kvorum.config.quotas import QUOTAS_CFG
 from kvorum.errors import KvorumError, Refused, Unreachable, Unsupported
 from kvorum.v1.quota_pb2 import ListPoolQuotasRequest
-from kvorum.v1.quota_pb2_grpc import QuotaServiceStub
 
 from .forwarding import Forwarding
 
@@ -21,7 +20,7 @@ async def require_quota_support(context: AgentContext, pool: str) -> None:
 
     async def problem(node: str) -> str:
         try:
-            await forwarding.call(node, QuotaServiceStub, "ListPoolQuotas", request, timeout_s=_TIMEOUT_S)
+            await forwarding.call(node, request, timeout_s=_TIMEOUT_S)
         except Unsupported:
             return f"{node} runs an older release that does not enforce quotas"
         except Unreachable:

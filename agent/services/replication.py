@@ -154,7 +154,7 @@ class ReplicationService(NodeRpcService, replication_pb2_grpc.ReplicationService
     async def RunReplicationJob(self, request: pb.RunReplicationJobRequest, context: Any) -> Any:
         file = await self._host.inventory.find(jobs.guest_of(request.id))
         if node := self.forwarding.elsewhere(f"nodes/{file.node}"):
-            return await self.forwarding.call(node, Stub, "RunReplicationJob", request)
+            return await self.forwarding.call(node, request)
         config = jobs.following(await load_config(self._host, linearizable=True), file.vmid, file.node)
         if (job := jobs.load_jobs(config).get(request.id)) is None:
             raise jobs.no_such_job(request.id)
@@ -171,7 +171,7 @@ class ReplicationService(NodeRpcService, replication_pb2_grpc.ReplicationService
         if (await load_config(self._host)).find(request.id) is None:
             raise jobs.no_such_job(request.id)
         if node := self.forwarding.elsewhere(f"nodes/{(await self._host.inventory.find(vmid)).node}"):
-            return await self.forwarding.call(node, Stub, "GetReplicationLog", request)
+            return await self.forwarding.call(node, request)
         return pb.GetReplicationLogResponse(lines=self._replication.jobs.states.get(request.id, JobState()).log)
 
     async def GetReplicationState(

@@ -45,8 +45,6 @@ async def _release_addresses(context: OperationContext, _handle: TaskHandle, fil
 
 
 class SdnService(NodeRpcService, sdn_pb2_grpc.SdnServiceServicer):
-    stub = sdn_pb2_grpc.SdnServiceStub
-
     def __init__(self, registry: Registry, controller: Controller) -> None:
         super().__init__(registry)
         self._store, self._controller = self._host.store, controller
@@ -180,7 +178,7 @@ class SdnService(NodeRpcService, sdn_pb2_grpc.SdnServiceServicer):
     async def _status(self, resource: str) -> list[pb.VnetStatus]:
         if node := self.forwarding.elsewhere(resource):
             request = pb.GetSdnStatusRequest(node=resource)
-            return list((await self.forwarding.call(node, self.stub, "GetSdnStatus", request)).vnets)
+            return list((await self.forwarding.call(node, request)).vnets)
         controller = self._controller
         await asyncio.shield(controller.catch_up())
         return [

@@ -40,8 +40,6 @@ def register(registry: Registry) -> None:
 
 
 class SelftestService(NodeRpcService, rpc.SelftestServiceServicer):
-    stub = rpc.SelftestServiceStub
-
     def __init__(self, registry: Registry) -> None:
         super().__init__(registry)
         self._report_path = self._context.paths.tasks.with_name("selftest-report.json")

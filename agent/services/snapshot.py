@@ -38,8 +38,6 @@ def register(registry: Registry) -> None:
 
 
 class SnapshotService(GuestRpcService, snapshot_pb2_grpc.SnapshotServiceServicer):
-    stub = snapshot_pb2_grpc.SnapshotServiceStub
-
     async def ListSnapshots(self, request: pb.ListSnapshotsRequest, context: Any) -> pb.ListSnapshotsResponse:
         config = (await self.find(request.name)).config
         names = set(config.snapshots)

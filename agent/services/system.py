@@ -51,8 +51,6 @@ def register(registry: Registry) -> None:
 
 
 class SystemService(NodeRpcService, rpc.SystemServiceServicer):
-    stub = rpc.SystemServiceStub
-
     def __init__(self, registry: Registry) -> None:
         super().__init__(registry)
         self._packages = apt.PackageCache()

@@ -44,10 +44,7 @@ class TaskService(task_pb2_grpc.TaskServiceServicer):
     async def GetTask(self, request: pb.GetTaskRequest, context: Any) -> pb.GetTaskResponse:  # noqa: N802
         if node := self._elsewhere(request.upid):
             try:
-                answer: pb.GetTaskResponse = await self._forwarding.call(
-                    node, task_pb2_grpc.TaskServiceStub, "GetTask", request
-                )
-                return answer
+                return await self._forwarding.call(node, request)
             except Unreachable:
                 published = [record for record in await self._known.of([node]) if record.upid == request.upid]
                 if not published:
@@ -69,8 +66,6 @@ class TaskService(task_pb2_grpc.TaskServiceServicer):
         gone = await self._known.gone() if others else set()
         answers, silent = await self._forwarding.ask_all(
             [node for node in others if node not in gone],
-            task_pb2_grpc.TaskServiceStub,
-            "ListTasks",
             lambda node: peer_request(node, request, size=size),
         )
         silent = sorted({*silent, *(node for node in others if node in gone)})
@@ -99,10 +94,7 @@ class TaskService(task_pb2_grpc.TaskServiceServicer):
             field = "start" if request.start < 0 else "limit"
             raise InvalidInput(f"{field} is negative", field=field)
         if node := self._elsewhere(request.upid):
-            answer: pb.GetTaskLogResponse = await self._forwarding.call(
-                node, task_pb2_grpc.TaskServiceStub, "GetTaskLog", request
-            )
-            return answer
+            return await self._forwarding.call(node, request)
         limit = min(request.limit or DEFAULT_LOG_LINES, MAX_LOG_LINES)
         page = await self._tasks.log_page(request.upid, start=request.start, limit=limit)
         response = pb.GetTaskLogResponse(total_size=page.total)
@@ -118,8 +110,7 @@ class TaskService(task_pb2_grpc.TaskServiceServicer):
         self, request: pb.StreamTaskLogRequest, context: Any
     ) -> AsyncIterator[pb.StreamTaskLogResponse]:
         if node := self._elsewhere(request.upid):
-            stub = task_pb2_grpc.TaskServiceStub
-            async for answer in self._forwarding.stream(node, stub, "StreamTaskLog", request):
+            async for answer in self._forwarding.stream(node, request):
                 yield answer
             return
         async for update in self._tasks.follow(request.upid, from_line=request.from_line, is_live=request.follow):
@@ -132,18 +123,12 @@ class TaskService(task_pb2_grpc.TaskServiceServicer):
                 f"invalid wait timeout: {timeout_s} s", field="timeout_seconds", remedy=f"use 1 to {MAX_WAIT_S} seconds"
             )
         if node := self._elsewhere(request.upid):
-            answer: pb.WaitTaskResponse = await self._forwarding.call(
-                node, task_pb2_grpc.TaskServiceStub, "WaitTask", request, timeout_s=timeout_s + _MARGIN_S
-            )
-            return answer
+            return await self._forwarding.call(node, request, timeout_s=timeout_s + _MARGIN_S)
         return pb.WaitTaskResponse(task=to_message(await self._tasks.wait(request.upid, timeout_s=timeout_s)))
 
     async def CancelTask(self, request: pb.CancelTaskRequest, context: Any) -> pb.CancelTaskResponse:  # noqa: N802
         if node := self._elsewhere(request.upid):
-            answer: pb.CancelTaskResponse = await self._forwarding.call(
-                node, task_pb2_grpc.TaskServiceStub, "CancelTask", request
-            )
-            return answer
+            return await self._forwarding.call(node, request)
         self._tasks.cancel(request.upid)
         return pb.CancelTaskResponse()
 

@@ -19,8 +19,6 @@ from .guest_rpc import task_user
 from .idempotency import IdempotencyGuard, current_idempotency_key, idempotent
 from .registry import Registry
 
-Stub = trash_pb2_grpc.TrashServiceStub
-
 
 def register(registry: Registry) -> None:
     host = registry.guests.host
@@ -58,10 +56,7 @@ class TrashService(trash_pb2_grpc.TrashServiceServicer):
         guest = await trash.find_guest(host, vmid) if _is_shared(entry) and not entry.guest else None
         if node := self._forwarding.elsewhere(request.node or node_resource(guest.node if guest else entry.node)):
             request = pb.RecoverTrashEntryRequest(id=entry.id, vmid=vmid, node=node_resource(node))
-            response: pb.RecoverTrashEntryResponse = await self._forwarding.call(
-                node, Stub, "RecoverTrashEntry", request
-            )
-            return response
+            return await self._forwarding.call(node, request)
         self._forwarding.require_guests_here()
         # Validate now to fail before a task exists. The task validates again once it has claimed the entry.
         await trash.check_recovery(host, entry, vmid)
@@ -81,8 +76,7 @@ class TrashService(trash_pb2_grpc.TrashServiceServicer):
         entry = await local.records.get(request.id)
         is_usable_here = _is_shared(entry) and all(one.storage in storages.ids() for one in entry.volumes)
         if node := self._forwarding.elsewhere("" if is_usable_here else node_resource(entry.node)):
-            response: pb.DeleteTrashEntryResponse = await self._forwarding.call(node, Stub, "DeleteTrashEntry", request)
-            return response
+            return await self._forwarding.call(node, request)
 
         async def work(handle: TaskHandle) -> None:
             handle.commit()

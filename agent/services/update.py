@@ -45,8 +45,6 @@ def register(registry: Registry) -> None:
 
 
 class UpdateService(NodeRpcService, rpc.UpdateServiceServicer):
-    stub = rpc.UpdateServiceStub
-
     def __init__(self, registry: Registry) -> None:
         super().__init__(registry)
         self._membership = registry.core.membership
@@ -132,7 +130,7 @@ class UpdateService(NodeRpcService, rpc.UpdateServiceServicer):
         try:
             if self.forwarding.is_here(name):
                 return await self._own_plan(_options(options))
-            answer = await self.forwarding.call(name, self.stub, "PlanNodeUpdate", request, timeout_s=PLAN_TIMEOUT_S)
+            answer = await self.forwarding.call(name, request, timeout_s=PLAN_TIMEOUT_S)
         except Unsupported:
             cause = "its release of Kvorum has no cluster updates; upgrade it by hand first"
         except KvorumError as error:

@@ -39,8 +39,6 @@ def register(registry: Registry) -> None:
 
 
 class VmService(GuestRpcService, vm_pb2_grpc.VmServiceServicer):
-    stub = vm_pb2_grpc.VmServiceStub
-
     @guest_task
     async def HibernateVm(self, request: pb.HibernateVmRequest, context: Any, file: GuestFile) -> GuestTask:
         _require_vm(file)
@@ -75,7 +73,7 @@ class VmService(GuestRpcService, vm_pb2_grpc.VmServiceServicer):
         file = await self.find(request.name)
         _require_vm(file)
         try:
-            response = await self.forward(file, "RunMonitorCommand", request)
+            response = await self.forward(file, request)
         except Unsupported as error:
             if error.remedy:  # the owner's own error
                 raise

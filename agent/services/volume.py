@@ -34,7 +34,6 @@ from .guest_runtime import GuestRuntime
 from .idempotency import IdempotencyGuard, current_idempotency_key, idempotent
 from .registry import Registry
 
-Stub = volume_pb2_grpc.VolumeServiceStub
 # Maximum idle time between upload chunks.
 IDLE_TIMEOUT_S = 120.0
 # Maximum duration of an upload. Anything longer is considered abandoned.
@@ -59,8 +58,7 @@ class VolumeService(volume_pb2_grpc.VolumeServiceServicer):
 
     async def ListVolumes(self, request: pb.ListVolumesRequest, context: Any) -> pb.ListVolumesResponse:
         if node := self._forwarding.elsewhere(request.node):
-            answer: pb.ListVolumesResponse = await self._forwarding.call(node, Stub, "ListVolumes", request)
-            return answer
+            return await self._forwarding.call(node, request)
         storages = await self._runtime.storages()
         found = await storages.list(request.storage, request.content or None)
         wanted = [one for one in found if not request.vmid or request.vmid == volume_message(one).vmid]
@@ -69,8 +67,7 @@ class VolumeService(volume_pb2_grpc.VolumeServiceServicer):
 
     async def GetVolume(self, request: pb.GetVolumeRequest, context: Any) -> pb.GetVolumeResponse:
         if node := self._forwarding.elsewhere(request.node):
-            answer: pb.GetVolumeResponse = await self._forwarding.call(node, Stub, "GetVolume", request)
-            return answer
+            return await self._forwarding.call(node, request)
         storages, volid = await self._runtime.storages(), Volid(request.volid)
         message = volume_message(await storages.describe(volid))
         with suppress(Unsupported):
@@ -79,8 +76,7 @@ class VolumeService(volume_pb2_grpc.VolumeServiceServicer):
 
     async def CreateVolume(self, request: pb.CreateVolumeRequest, context: Any) -> pb.CreateVolumeResponse:
         if node := self._forwarding.elsewhere(request.node):
-            answer: pb.CreateVolumeResponse = await self._forwarding.call(node, Stub, "CreateVolume", request)
-            return answer
+            return await self._forwarding.call(node, request)
         vmid = parse_vmid(request.vmid)
         storages = await self._runtime.storages()
         if isinstance(storages.driver(request.storage), FileStorage):
@@ -97,8 +93,7 @@ class VolumeService(volume_pb2_grpc.VolumeServiceServicer):
 
     async def UpdateVolume(self, request: pb.UpdateVolumeRequest, context: Any) -> pb.UpdateVolumeResponse:
         if node := self._forwarding.elsewhere(request.node):
-            answer: pb.UpdateVolumeResponse = await self._forwarding.call(node, Stub, "UpdateVolume", request)
-            return answer
+            return await self._forwarding.call(node, request)
         if len(request.notes) > NOTES_MAX:
             raise InvalidInput("the notes are too long", field="notes", remedy=f"use at most {NOTES_MAX} characters")
         storages = await self._runtime.storages()
@@ -118,8 +113,7 @@ class VolumeService(volume_pb2_grpc.VolumeServiceServicer):
         ):
             request = pb.DeleteVolumeRequest(node=owner, volid=request.volid)
         if node := self._forwarding.elsewhere(request.node):
-            answer: pb.DeleteVolumeResponse = await self._forwarding.call(node, Stub, "DeleteVolume", request)
-            return answer
+            return await self._forwarding.call(node, request)
         volid = Volid(request.volid)
         # Validate now to fail before a task exists. The task validates again once it holds its queue slot.
         await volume_access.check_removable(self._runtime.host, await self._runtime.storages(), volid)
@@ -135,10 +129,9 @@ class VolumeService(volume_pb2_grpc.VolumeServiceServicer):
     async def UploadVolume(self, request_iterator: Any, context: Any) -> pb.UploadVolumeResponse:
         first: pb.UploadVolumeRequest = await anext(request_iterator)
         if node := self._forwarding.elsewhere(first.file.node):
-            answer: pb.UploadVolumeResponse = await self._forwarding.send(
-                node, Stub, "UploadVolume", _prepend(first, request_iterator), opened=lambda: accept_stream(context)
+            return await self._forwarding.send(
+                node, pb.UploadVolumeRequest, _prepend(first, request_iterator), opened=lambda: accept_stream(context)
             )
-            return answer
         spec = _upload_spec(first.file)
         # Validate before starting a task.
         await upload.check_destination(await self._runtime.storages(), spec)
@@ -172,7 +165,7 @@ class VolumeService(volume_pb2_grpc.VolumeServiceServicer):
         self, request: pb.DownloadVolumeRequest, context: Any
     ) -> AsyncIterator[pb.DownloadVolumeResponse]:
         if node := self._forwarding.elsewhere(request.node):
-            async for answer in self._forwarding.stream(node, Stub, "DownloadVolume", request):
+            async for answer in self._forwarding.stream(node, request):
                 yield answer
             return
         volid = Volid(request.volid)
@@ -188,14 +181,13 @@ class VolumeService(volume_pb2_grpc.VolumeServiceServicer):
     @idempotent
     async def FetchVolume(self, request: pb.FetchVolumeRequest, context: Any) -> pb.FetchVolumeResponse:
         if node := self._forwarding.elsewhere(request.file.node):
-            answer: pb.FetchVolumeResponse = await self._forwarding.call(node, Stub, "FetchVolume", request)
-            return answer
+            return await self._forwarding.call(node, request)
         return pb.FetchVolumeResponse(task=await self._fetch(request))
 
     @idempotent
     async def FetchCompressedVolume(self, request: pb.FetchCompressedVolumeRequest, context: Any) -> Any:
         if node := self._forwarding.elsewhere(request.file.node):
-            return await self._forwarding.call(node, Stub, "FetchCompressedVolume", request)
+            return await self._forwarding.call(node, request)
         if not request.compression:
             raise InvalidInput("no compression specified", field="compression")
         return pb.FetchCompressedVolumeResponse(task=await self._fetch(request, request.compression))
@@ -218,8 +210,7 @@ class VolumeService(volume_pb2_grpc.VolumeServiceServicer):
 
     async def GetUrlMetadata(self, request: pb.GetUrlMetadataRequest, context: Any) -> pb.GetUrlMetadataResponse:
         if node := self._forwarding.elsewhere(request.node):
-            answer: pb.GetUrlMetadataResponse = await self._forwarding.call(node, Stub, "GetUrlMetadata", request)
-            return answer
+            return await self._forwarding.call(node, request)
         found = await url_download.describe(request.url, is_verified=not request.insecure)
         return pb.GetUrlMetadataResponse(
             file_name=found.file_name, mime_type=found.mime_type, size_bytes=found.size_bytes

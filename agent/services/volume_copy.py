@@ -37,8 +37,6 @@ def register(registry: Registry) -> None:
 
 
 class VolumeCopyService(NodeRpcService, volume_copy_pb2_grpc.VolumeCopyServiceServicer):
-    stub = volume_copy_pb2_grpc.VolumeCopyServiceStub
-
     @idempotent
     async def CopyVolume(self, request: pb.CopyVolumeRequest, context: Any) -> Any:
         source, target = Volid(request.volid), Volid(request.target)
@@ -46,7 +44,7 @@ class VolumeCopyService(NodeRpcService, volume_copy_pb2_grpc.VolumeCopyServiceSe
         if not current_caller().is_node:
             request.node = await self._node_of_user(source) or request.node
         if node := self.forwarding.elsewhere(request.node):
-            return await self.forwarding.call(node, self.stub, "CopyVolume", request)
+            return await self.forwarding.call(node, request)
         storages, target_node = await self._host.storages(), parse_node_resource(request.target_node)
         volume_copy.guest_volume(storages, source, "volume")
         await storages.describe(source)
@@ -91,9 +89,7 @@ class VolumeCopyService(NodeRpcService, volume_copy_pb2_grpc.VolumeCopyServiceSe
             chunks = await stack.enter_async_context(aclosing(ImageReader().read(path)))
             header = Part.Header(volid=target, size_bytes=await storages.size(still))
             try:
-                response = await self.forwarding.send(
-                    node, self.stub, "ReceiveVolumeCopy", _parts(header, chunks, handle), opened=_nothing
-                )
+                response = await self.forwarding.send(node, Part, _parts(header, chunks, handle), opened=_nothing)
             except OSError as error:
                 raise CommandFailed(f"cannot read {source}: {error.strerror or error}") from error
             transfer.require_size(size_bytes, response.size_bytes, source)

@@ -9,7 +9,6 @@ from gateway.operation import Operation
 from gateway.schema import Value, flag, record, text
 from kvorum.errors import PermissionDenied
 from kvorum.v1 import access_pb2 as pb
-from kvorum.v1.access_pb2_grpc import AccessServiceStub
 
 _REALM = text(optional=True, max_length=64)
 _OPENID_COOKIE = "KvorumOpenId"
@@ -29,7 +28,7 @@ async def log_in(call: Call) -> Value:
         otp=call.text("otp"),
         challenge=call.text("tfa-challenge"),
     )
-    login: pb.LoginResponse = await call.agent.ask(AccessServiceStub, "Login", request)
+    login = await call.agent.ask(request)
     if call.text("path"):
         await _require_privileges(call, login)
     return _login(login)
@@ -53,7 +52,7 @@ async def openid_url(call: Call) -> Value:
     The cookie is needed because the redirect URL, which contains the code, may leak.
     """
     request = pb.GetOpenIdUrlRequest(realm=call.text("realm"), redirect_url=call.text("redirect-url"))
-    answer: pb.GetOpenIdUrlResponse = await call.agent.ask(AccessServiceStub, "GetOpenIdUrl", request)
+    answer = await call.agent.ask(request)
     kept = f"{_OPENID_COOKIE}={answer.browser_key}; Max-Age=600; Path=/; Secure; HttpOnly; SameSite=Strict"
     return CookieResult(answer.url, kept)
 
@@ -65,7 +64,7 @@ async def log_in_by_openid(call: Call) -> Value:
         redirect_url=call.text("redirect-url"),
         browser_key=call.cookies.get(_OPENID_COOKIE, ""),
     )
-    answer: pb.LoginByOpenIdResponse = await call.agent.ask(AccessServiceStub, "LoginByOpenId", request)
+    answer = await call.agent.ask(request)
     return _login(answer.login)
 
 
@@ -95,7 +94,7 @@ async def return_null(_call: Call) -> Value:
 
 async def list_permissions(call: Call) -> Value:
     request = pb.ListPermissionsRequest(user=call.text("userid"), path=call.text("path"))
-    answer: pb.ListPermissionsResponse = await call.agent.ask(AccessServiceStub, "ListPermissions", request)
+    answer = await call.agent.ask(request)
     return {
         path: {privilege: int(goes_on) for privilege, goes_on in privileges.propagated.items()}
         for path, privileges in answer.permissions.items()

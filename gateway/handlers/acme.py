@@ -1,7 +1,5 @@
 """`/cluster/acme` and node ACME routes: accounts and certificate orders. The agent implements the protocol."""
 
-from typing import Any
-
 from gateway.call import Call
 from gateway.errors import invalid_parameters
 from gateway.handlers.certificates import node
@@ -11,18 +9,15 @@ from gateway.schema import Schema, Value, flag, many, record, text, words
 from kvorum.acme import ACCOUNT_NAME, DIRECTORIES
 from kvorum.errors import Unreachable
 from kvorum.v1 import acme_pb2 as pb
-from kvorum.v1.acme_pb2_grpc import AcmeServiceStub
 
 
 async def accounts(call: Call) -> Value:
-    answer: pb.ListAcmeAccountsResponse = await _ask(call, "ListAcmeAccounts", pb.ListAcmeAccountsRequest())
+    answer = await call.agent.ask(pb.ListAcmeAccountsRequest())
     return [{"name": name} for name in answer.names]
 
 
 async def show_account(call: Call) -> Value:
-    answer: pb.GetAcmeAccountResponse = await _ask(
-        call, "GetAcmeAccount", pb.GetAcmeAccountRequest(name=call.text("name"))
-    )
+    answer = await call.agent.ask(pb.GetAcmeAccountRequest(name=call.text("name")))
     account: dict[str, Value] = {"contact": [f"mailto:{address}" for address in answer.contact]}
     row: dict[str, Value] = {"directory": answer.directory, "location": answer.location, "account": account}
     return row | ({"tos": answer.tos_url} if answer.tos_url else {})
@@ -37,16 +32,16 @@ async def register(call: Call) -> Value:
         binding_id=call.text("eab-kid"),
         binding_secret=call.text("eab-hmac-key"),
     )
-    return str((await _ask(call, "CreateAcmeAccount", request)).upid)
+    return (await call.agent.ask(request)).upid
 
 
 async def change_account(call: Call) -> Value:
     request = pb.UpdateAcmeAccountRequest(name=call.text("name"), contact=call.words("contact"))
-    return str((await _ask(call, "UpdateAcmeAccount", request)).upid)
+    return (await call.agent.ask(request)).upid
 
 
 async def remove_account(call: Call) -> Value:
-    return str((await _ask(call, "DeleteAcmeAccount", pb.DeleteAcmeAccountRequest(name=call.text("name")))).upid)
+    return (await call.agent.ask(pb.DeleteAcmeAccountRequest(name=call.text("name")))).upid
 
 
 async def directories(_call: Call) -> Value:
@@ -69,32 +64,28 @@ async def meta(call: Call) -> Value:
 
 async def order(call: Call) -> Value:
     request = pb.OrderCertificateRequest(node=node(call), force=call.flag("force"))
-    return str((await _ask(call, "OrderCertificate", request)).upid)
+    return (await call.agent.ask(request)).upid
 
 
 async def renew(call: Call) -> Value:
     request = pb.RenewCertificateRequest(node=node(call), force=call.flag("force"))
-    return str((await _ask(call, "RenewCertificate", request)).upid)
+    return (await call.agent.ask(request)).upid
 
 
 async def revoke(call: Call) -> Value:
-    return str((await _ask(call, "RevokeCertificate", pb.RevokeCertificateRequest(node=node(call)))).upid)
+    return (await call.agent.ask(pb.RevokeCertificateRequest(node=node(call)))).upid
 
 
 async def _directory(call: Call) -> pb.GetAcmeDirectoryResponse:
     request = pb.GetAcmeDirectoryRequest(directory=call.text("directory"))
     try:
-        answer: pb.GetAcmeDirectoryResponse = await _ask(call, "GetAcmeDirectory", request)
+        answer = await call.agent.ask(request)
     except Unreachable as error:
         if error.details.get("field") != "directory":
             raise
         # Status 595 is reserved for unreachable cluster nodes.
         raise invalid_parameters({"directory": error.message}) from error
     return answer
-
-
-async def _ask(call: Call, method: str, request: Any) -> Any:
-    return await call.agent.ask(AcmeServiceStub, method, request)
 
 
 _ACCOUNT = "/cluster/acme/account/{name}"

@@ -1,7 +1,5 @@
 """`/cluster/acme/plugins` and `challenge-schema`: DNS providers for ACME challenges."""
 
-from typing import Any
-
 from gateway.call import Call
 from gateway.handlers.shared_parameters import DIGEST, digest_of, version_of
 from gateway.operation import Operation
@@ -13,7 +11,6 @@ from kvorum.acme import ACCOUNT_NAME, STANDALONE
 from kvorum.config.acme_plugins import DNS, OPTIONS
 from kvorum.errors import NotFound
 from kvorum.v1 import acme_pb2 as pb
-from kvorum.v1.acme_pb2_grpc import AcmeServiceStub
 
 _SETTINGS = option_parameters(OPTIONS.values())
 
@@ -32,7 +29,7 @@ async def show(call: Call) -> Value:
 async def create(call: Call) -> Value:
     options, data = _settings(call)
     request = pb.CreateAcmePluginRequest(id=call.text("id"), type=call.text("type"), options=options, data=data or "")
-    await _ask(call, "CreateAcmePlugin", request)
+    await call.agent.ask(request)
     return None
 
 
@@ -41,7 +38,7 @@ async def update(call: Call) -> Value:
     request = pb.UpdateAcmePluginRequest(
         id=call.text("id"), options=options, data=data, expected_version=version_of(call.text("digest"))
     )
-    await _ask(call, "UpdateAcmePlugin", request)
+    await call.agent.ask(request)
     return None
 
 
@@ -55,7 +52,7 @@ def _challenges(response: pb.ListDnsProvidersResponse) -> Value:
 
 
 async def _rows(call: Call) -> list[dict[str, Value]]:
-    answer: pb.ListAcmePluginsResponse = await _ask(call, "ListAcmePlugins", pb.ListAcmePluginsRequest(with_data=True))
+    answer = await call.agent.ask(pb.ListAcmePluginsRequest(with_data=True))
     return [
         {
             **{key: typed_value(OPTIONS.get(key), value) for key, value in one.options.items()},
@@ -66,10 +63,6 @@ async def _rows(call: Call) -> list[dict[str, Value]]:
         }
         for one in answer.plugins
     ]
-
-
-async def _ask(call: Call, method: str, request: Any) -> Any:
-    return await call.agent.ask(AcmeServiceStub, method, request)
 
 
 _PATH = "/cluster/acme/plugins"

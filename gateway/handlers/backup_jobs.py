@@ -23,7 +23,6 @@ from kvorum.config.backup import (
 from kvorum.config.properties import parse_properties
 from kvorum.errors import InvalidInput
 from kvorum.v1 import backup_job_pb2 as pb
-from kvorum.v1.backup_job_pb2_grpc import BackupJobServiceStub as Stub
 from kvorum.v1.realm_sync_pb2 import RealmSyncJob
 
 
@@ -69,7 +68,7 @@ def _options(call: Call) -> dict[str, str]:
 
 
 async def create(call: Call) -> None:
-    await call.agent.ask(Stub, "CreateBackupJob", pb.CreateBackupJobRequest(id=call.text("id"), options=_options(call)))
+    await call.agent.ask(pb.CreateBackupJobRequest(id=call.text("id"), options=_options(call)))
 
 
 async def update(call: Call) -> None:
@@ -79,15 +78,15 @@ async def update(call: Call) -> None:
         delete_keys=call.words("delete"),
         expected_version=version_of(call.text("digest")),
     )
-    await call.agent.ask(Stub, "UpdateBackupJob", request)
+    await call.agent.ask(request)
 
 
 async def _coverage(call: Call) -> Any:
-    return (await call.agent.ask(Stub, "ListBackupCoverage", pb.ListBackupCoverageRequest())).guests
+    return (await call.agent.ask(pb.ListBackupCoverageRequest())).guests
 
 
 async def included_volumes(call: Call) -> Value:
-    jobs = (await call.agent.ask(Stub, "ListBackupJobs", pb.ListBackupJobsRequest(id=call.text("id")))).jobs
+    jobs = (await call.agent.ask(pb.ListBackupJobsRequest(id=call.text("id")))).jobs
     vmids, guests = {vmid for job in jobs for vmid in job.vmids}, []
     for one in (one for one in await _coverage(call) if one.vmid in vmids):
         disks = [

@@ -13,8 +13,6 @@ from kvorum.config.backup import COPY_JOB, COPY_OPTIONS, JOB_TYPES, VERIFY_JOB
 from kvorum.ids import node_resource
 from kvorum.v1 import backup_job_pb2 as pb
 from kvorum.v1 import backup_pb2
-from kvorum.v1.backup_job_pb2_grpc import BackupJobServiceStub as Stub
-from kvorum.v1.backup_pb2_grpc import BackupServiceStub
 
 _ID = text("Job ID", max_length=50)
 _JOB = record(
@@ -25,7 +23,7 @@ _JOB = record(
 async def copy_backups(call: Call) -> Value:
     options = option_values(call, COPY_OPTIONS)
     request = backup_pb2.CopyBackupsRequest(node=node_resource(call.text("node")), options=options)
-    return (await call.agent.ask(BackupServiceStub, "CopyBackups", request)).task
+    return (await call.agent.ask(request)).task
 
 
 def _job_operations(job_type: str, noun: str) -> Iterator[Operation]:
@@ -33,7 +31,7 @@ def _job_operations(job_type: str, noun: str) -> Iterator[Operation]:
 
     async def list_jobs(call: Call) -> list[Value]:
         request = pb.ListBackupJobsRequest(id=call.text("id"), type=job_type)
-        response = await call.agent.ask(Stub, "ListBackupJobs", request)
+        response = await call.agent.ask(request)
         return [
             {
                 name: typed_value(table.get(name), value)
@@ -50,7 +48,7 @@ def _job_operations(job_type: str, noun: str) -> Iterator[Operation]:
 
     async def create(call: Call) -> None:
         request = pb.CreateBackupJobRequest(id=call.text("id"), options=option_values(call, table), type=job_type)
-        await call.agent.ask(Stub, "CreateBackupJob", request)
+        await call.agent.ask(request)
 
     async def update(call: Call) -> None:
         request = pb.UpdateBackupJobRequest(
@@ -60,10 +58,10 @@ def _job_operations(job_type: str, noun: str) -> Iterator[Operation]:
             expected_version=version_of(call.text("digest")),
             type=job_type,
         )
-        await call.agent.ask(Stub, "UpdateBackupJob", request)
+        await call.agent.ask(request)
 
     async def delete(call: Call) -> None:
-        await call.agent.ask(Stub, "DeleteBackupJob", pb.DeleteBackupJobRequest(id=call.text("id"), type=job_type))
+        await call.agent.ask(pb.DeleteBackupJobRequest(id=call.text("id"), type=job_type))
 
     path, options = f"/cluster/jobs/{job_type}", option_parameters(table.values())
     item, edits = f"{path}/{{id}}", {"delete": words("Options to remove", optional=True), "digest": DIGEST}

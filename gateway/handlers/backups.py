@@ -20,7 +20,6 @@ from kvorum.config.vzdump_conf import DEFAULTABLE
 from kvorum.errors import Timeout
 from kvorum.ids import VMID_MAX, VMID_MIN, node_resource
 from kvorum.v1 import backup_pb2 as pb
-from kvorum.v1.backup_pb2_grpc import BackupServiceStub as Stub
 
 
 def option_values(call: Call, names: Iterable[str]) -> dict[str, str]:
@@ -38,7 +37,7 @@ def typed_options(values: Mapping[str, str]) -> dict[str, Value]:
 
 async def create(call: Call) -> Value:
     request = pb.CreateBackupRequest(node=node_resource(call.text("node")), options=option_values(call, _OPTIONS))
-    return (await call.agent.ask(Stub, "CreateBackup", request)).task or "OK"
+    return (await call.agent.ask(request)).task or "OK"
 
 
 async def restore(call: Call, kind: str, settings: Mapping[str, str]) -> Value:
@@ -61,7 +60,7 @@ async def restore(call: Call, kind: str, settings: Mapping[str, str]) -> Value:
         ignore_unpack_errors=call.flag("ignore-unpack-errors"),
         live=call.flag("live-restore"),
     )
-    return (await call.agent.ask(Stub, "RestoreBackup", request)).task
+    return (await call.agent.ask(request)).task
 
 
 async def restore_disk(call: Call) -> Value:
@@ -72,7 +71,7 @@ async def restore_disk(call: Call) -> Value:
         storage=call.text("storage"),
         bytes_per_second=1024 * call.integer("bwlimit"),
     )
-    return (await call.agent.ask(Stub, "RestoreBackupDisk", request)).task
+    return (await call.agent.ask(request)).task
 
 
 def _file_request(call: Call) -> dict[str, Any]:
@@ -94,7 +93,7 @@ async def list_files(call: Call) -> Value:
     is_vm = (name := parse_backup_name(request.archive)) is not None and name.type == "qemu"
     try:
         # A VM's backup goes on opening. Say so before the web UI or a proxy gives up, after a minute.
-        response = await call.agent.ask(Stub, "ListBackupFiles", request, timeout_s=50 if is_vm else 110)
+        response = await call.agent.ask(request, timeout_s=50 if is_vm else 110)
     except Timeout as error:
         if is_vm:
             raise Timeout("the backup is still being opened", remedy="try again") from error
@@ -114,7 +113,7 @@ async def list_files(call: Call) -> Value:
 
 async def download_file(call: Call) -> Value:
     request = pb.DownloadBackupFileRequest(**_file_request(call))
-    responses = call.agent.stream(Stub, "DownloadBackupFile", request, timeout_s=None)
+    responses = call.agent.stream(request, timeout_s=None)
     # An error in the first message can still set the HTTP status.
     first = await anext(responses, pb.DownloadBackupFileResponse())
 

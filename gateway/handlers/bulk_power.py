@@ -6,7 +6,6 @@ from gateway.operation import HandlingNode, Operation
 from gateway.schema import Value, flag, integer, text
 from kvorum.ids import node_resource, parse_vmid
 from kvorum.v1 import node_pb2 as pb
-from kvorum.v1.node_pb2_grpc import NodeServiceStub
 
 
 async def start_all(call: Call) -> Value:
@@ -16,7 +15,7 @@ async def start_all(call: Call) -> Value:
         force=call.flag("force"),
         max_workers=call.integer("max-workers"),
     )
-    return str((await call.agent.ask(NodeServiceStub, "StartAllGuests", request)).task)
+    return (await call.agent.ask(request)).task
 
 
 async def stop_all(call: Call) -> Value:
@@ -27,7 +26,7 @@ async def stop_all(call: Call) -> Value:
         force_stop=call.flag("force-stop") if call.has("force-stop") else None,
         max_workers=call.integer("max-workers"),
     )
-    return str((await call.agent.ask(NodeServiceStub, "StopAllGuests", request)).task)
+    return (await call.agent.ask(request)).task
 
 
 def _vmids(call: Call) -> list[int]:

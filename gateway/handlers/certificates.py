@@ -1,14 +1,11 @@
 """`/nodes/{node}/certificates`: list the gateway's certificates, and install or remove a custom one."""
 
-from typing import Any
-
 from gateway.call import Call
 from gateway.handlers.shared_parameters import NODE_PATH
 from gateway.operation import HandlingNode, Operation
 from gateway.schema import Value, flag, integer, many, record, text
 from kvorum.ids import node_resource
 from kvorum.v1 import certificate_pb2 as pb
-from kvorum.v1.certificate_pb2_grpc import CertificateServiceStub
 
 # Proxmox VE clients identify certificates by these file names.
 FILES = {
@@ -20,16 +17,14 @@ PEM_MAX = 262_144
 
 
 async def info(call: Call) -> Value:
-    answer: pb.ListCertificatesResponse = await ask(
-        call, "ListCertificates", pb.ListCertificatesRequest(node=node(call))
-    )
+    answer = await call.agent.ask(pb.ListCertificatesRequest(node=node(call)))
     return [_row(one) for one in answer.certificates]
 
 
 async def served_fingerprint(call: Call, node_name: str) -> Value:
     """Return the fingerprint of the certificate that a node (`nodes/NAME`) serves on port 8006."""
     request = pb.ListCertificatesRequest(node=node_name)
-    answer = await call.agent.ask(CertificateServiceStub, "ListCertificates", request, timeout_s=2)
+    answer = await call.agent.ask(request, timeout_s=2)
     found = {one.kind: one for one in answer.certificates}
     served = found.get(pb.CERTIFICATE_KIND_OWN) or found.get(pb.CERTIFICATE_KIND_CLUSTER)
     return _row(served)["fingerprint"] if served else ""
@@ -42,21 +37,17 @@ async def upload(call: Call) -> Value:
         private_key=call.text("key"),
         force=call.flag("force"),
     )
-    answer: pb.SetCertificateResponse = await ask(call, "SetCertificate", request)
+    answer = await call.agent.ask(request)
     return _row(answer.certificate)
 
 
 async def remove(call: Call) -> Value:
-    await ask(call, "DeleteCertificate", pb.DeleteCertificateRequest(node=node(call)))
+    await call.agent.ask(pb.DeleteCertificateRequest(node=node(call)))
     return None
 
 
 def node(call: Call) -> str:
     return node_resource(call.text("node"))
-
-
-async def ask(call: Call, method: str, request: Any) -> Any:
-    return await call.agent.ask(CertificateServiceStub, method, request)
 
 
 def _row(one: pb.Certificate) -> dict[str, Value]:

@@ -11,8 +11,6 @@ from kvorum.errors import AlreadyExists
 from kvorum.ids import node_resource
 from kvorum.v1 import clone_pb2 as pb
 from kvorum.v1 import task_pb2
-from kvorum.v1.clone_pb2_grpc import CloneServiceStub
-from kvorum.v1.task_pb2_grpc import TaskServiceStub
 
 
 async def clone(call: Call, kind: str) -> Value:
@@ -29,7 +27,7 @@ async def clone(call: Call, kind: str) -> Value:
         pool=call.text("pool"),
     )
     try:
-        response: pb.CloneGuestResponse = await ask_guest(call, kind, CloneServiceStub, "CloneGuest", request)
+        response = await ask_guest(call, kind, request)
     except AlreadyExists as error:
         raise already_exists(kind, request.new_vmid, error) from error
     return response.task
@@ -38,10 +36,10 @@ async def clone(call: Call, kind: str) -> Value:
 async def make_template(call: Call, kind: str) -> Value:
     """Convert a guest. For containers the API returns no task, so the request waits for it."""
     call.refuse("disk")
-    upid: str = (await ask_guest(call, kind, CloneServiceStub, "MakeTemplate", pb.MakeTemplateRequest())).task
+    upid: str = (await ask_guest(call, kind, pb.MakeTemplateRequest())).task
     if kind == "qemu":
         return upid
-    if error := (await call.agent.ask(TaskServiceStub, "WaitTask", task_pb2.WaitTaskRequest(upid=upid))).task.error:
+    if error := (await call.agent.ask(task_pb2.WaitTaskRequest(upid=upid))).task.error:
         raise ApiError(500, error)
     return None
 

@@ -13,16 +13,13 @@ from gateway.operation import Operation
 from gateway.schema import Value, integer, many, record, text
 from kvorum.errors import AlreadyExists, KvorumError, NotFound
 from kvorum.v1 import cluster_pb2, guest_pb2, status_pb2
-from kvorum.v1.cluster_pb2_grpc import ClusterServiceStub
-from kvorum.v1.guest_pb2_grpc import GuestServiceStub
-from kvorum.v1.status_pb2_grpc import StatusServiceStub
 
 
 async def next_id(call: Call) -> Value:
     """Return a free guest ID, or `vmid` if it is given and free. Clients expect a string."""
     request = guest_pb2.GetNextGuestIdRequest(vmid=call.integer("vmid"))
     try:
-        answer: guest_pb2.GetNextGuestIdResponse = await call.agent.ask(GuestServiceStub, "GetNextGuestId", request)
+        answer = await call.agent.ask(request)
     except AlreadyExists:
         raise invalid_parameters({"vmid": f"VM {request.vmid} already exists"}) from None
     return str(answer.vmid)
@@ -30,7 +27,7 @@ async def next_id(call: Call) -> Value:
 
 async def log(call: Call) -> Value:
     request = status_pb2.ListLogRequest(limit=call.integer("max"))
-    answer: status_pb2.ListLogResponse = await call.agent.ask(StatusServiceStub, "ListLog", request)
+    answer = await call.agent.ask(request)
     return [
         {
             "uid": line.uid,
@@ -47,9 +44,7 @@ async def log(call: Call) -> Value:
 
 
 async def config_nodes(call: Call) -> Value:
-    answer: cluster_pb2.GetClusterStatusResponse = await call.agent.ask(
-        ClusterServiceStub, "GetClusterStatus", cluster_pb2.GetClusterStatusRequest()
-    )
+    answer = await call.agent.ask(cluster_pb2.GetClusterStatusRequest())
     return [
         {
             "node": name,
@@ -66,9 +61,7 @@ async def config_nodes(call: Call) -> Value:
 
 async def join_info(call: Call) -> Value:
     """Return the members' addresses and certificate fingerprints, but never a join token."""
-    status: cluster_pb2.GetClusterStatusResponse = await call.agent.ask(
-        ClusterServiceStub, "GetClusterStatus", cluster_pb2.GetClusterStatusRequest()
-    )
+    status = await call.agent.ask(cluster_pb2.GetClusterStatusRequest())
     if not status.cluster_name:
         raise ApiError(424, "node is not in a cluster, no join info available!")
     nodes = {name_of(node.name): node for node in sorted(status.nodes, key=lambda node: node.name)}

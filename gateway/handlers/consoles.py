@@ -25,8 +25,6 @@ from kvorum.ids import guest_resource, node_resource
 from kvorum.node import VNC_PORTS
 from kvorum.v1 import cluster_pb2
 from kvorum.v1 import console_pb2 as pb
-from kvorum.v1.cluster_pb2_grpc import ClusterServiceStub
-from kvorum.v1.console_pb2_grpc import ConsoleServiceStub
 
 if TYPE_CHECKING:
     from gateway.websocket import WebSocketConnection
@@ -43,9 +41,7 @@ async def open_display(call: Call, kind: str) -> Value:
 
 
 async def _display_result(call: Call, console: pb.Console) -> Value:
-    authority: cluster_pb2.GetClusterCertificateResponse = await call.agent.ask(
-        ClusterServiceStub, "GetClusterCertificate", cluster_pb2.GetClusterCertificateRequest()
-    )
+    authority = await call.agent.ask(cluster_pb2.GetClusterCertificateRequest())
     found = {**_ticket_result(console), "cert": authority.ca_certificate}
     # The VNC server needs no password. This placeholder is for clients that require one.
     return found | ({"password": console.ticket[-8:]} if call.flag("generate-password") else {})
@@ -66,7 +62,7 @@ async def open_node(console: "pb.ConsoleKind.ValueType", call: Call) -> Value:
         width=call.integer("width"),
         height=call.integer("height"),
     )
-    answer: pb.OpenNodeConsoleResponse = await call.agent.ask(ConsoleServiceStub, "OpenNodeConsole", request)
+    answer = await call.agent.ask(request)
     return (
         await _display_result(call, answer.console)
         if console == pb.CONSOLE_KIND_DISPLAY
@@ -81,7 +77,7 @@ async def verify(call: Call) -> Value:
     request = pb.VerifyConsoleTicketRequest(
         ticket=call.text("vncticket"), name=names.get(area, "none"), user=call.text("authid")
     )
-    await call.agent.ask(ConsoleServiceStub, "VerifyConsoleTicket", request)
+    await call.agent.ask(request)
     return None
 
 
@@ -93,8 +89,7 @@ async def _open_guest(call: Call, kind: str, console: "pb.ConsoleKind.ValueType"
         width=call.integer("width"),
         height=call.integer("height"),
     )
-    answer: pb.OpenGuestConsoleResponse = await ask_guest(call, kind, ConsoleServiceStub, "OpenGuestConsole", request)
-    return answer.console
+    return (await ask_guest(call, kind, request)).console
 
 
 def _ticket_result(console: pb.Console) -> dict[str, Value]:
@@ -117,10 +112,10 @@ async def relay_console(call: Call, wire: "WebSocketConnection") -> None:
     """Relay data between a WebSocket and a console. Raises `ApiError` or KvorumError only before the upgrade."""
     # Some clients open guest consoles through the node's path, so that path accepts any ticket's resource.
     name = guest_resource(call.integer("vmid")) if call.has("vmid") else ""
-    async with call.agent.duplex(ConsoleServiceStub, "AttachConsole") as line:
+    async with call.agent.duplex(pb.AttachConsoleRequest) as line:
         async with asyncio.timeout(CONNECT_S):
             await line.write(pb.AttachConsoleRequest(ticket=call.text("vncticket"), name=name))
-            first: pb.AttachConsoleResponse | None = await line.read()
+            first = await line.read()
         if first is None:
             raise ApiError(500, "the console closed immediately")
         await wire.accept()
@@ -153,12 +148,12 @@ async def _first_of(*parts: Coroutine[Any, Any, None]) -> None:
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def _relay_output(wire: "WebSocketConnection", line: BidiStream) -> None:
+async def _relay_output(wire: "WebSocketConnection", line: BidiStream[pb.AttachConsoleResponse]) -> None:
     while (answer := await line.read()) is not None:
         await wire.send(answer.data)
 
 
-async def _relay_vnc_input(wire: "WebSocketConnection", line: BidiStream) -> None:
+async def _relay_vnc_input(wire: "WebSocketConnection", line: BidiStream[pb.AttachConsoleResponse]) -> None:
     while data := await wire.receive():
         await line.write(pb.AttachConsoleRequest(data=data))
 
@@ -185,7 +180,9 @@ async def _log_in(wire: "WebSocketConnection", ticket: str) -> bytes:
     return login.rest
 
 
-async def _relay_terminal_input(wire: "WebSocketConnection", line: BidiStream, data: bytes) -> None:
+async def _relay_terminal_input(
+    wire: "WebSocketConnection", line: BidiStream[pb.AttachConsoleResponse], data: bytes
+) -> None:
     """Forward terminal input and resize events to the console, starting with the buffered `data`."""
     frames = FrameParser()
     while True:

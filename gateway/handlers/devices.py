@@ -11,7 +11,6 @@ from kvorum.config import mappings
 from kvorum.errors import InvalidInput, NotFound
 from kvorum.ids import node_resource
 from kvorum.v1 import device_pb2 as pb
-from kvorum.v1.device_pb2_grpc import DeviceServiceStub
 
 _UNSUPPORTED = ("mdev", "live-migration-capable")
 # Memory controllers, bridges and processors.
@@ -31,7 +30,7 @@ async def get_mapping(kind: str, call: Call) -> Value:
 
 async def _mappings(kind: str, call: Call) -> dict[str, Value]:
     request = pb.ListMappingsRequest(kind=kind, check_node=call.text("check-node"))
-    response = await call.agent.ask(DeviceServiceStub, "ListMappings", request)
+    response = await call.agent.ask(request)
     return {
         one.id: {
             "id": one.id,
@@ -49,7 +48,7 @@ async def create_mapping(kind: str, call: Call) -> Value:
     request = pb.CreateMappingRequest(
         kind=kind, id=call.text("id"), map=_entries(call), description=call.text("description")
     )
-    await call.agent.ask(DeviceServiceStub, "CreateMapping", request)
+    await call.agent.ask(request)
     return None
 
 
@@ -61,12 +60,12 @@ async def update_mapping(kind: str, call: Call) -> Value:
     )
     if call.has("description") or "description" in call.words("delete"):
         request.description = call.text("description")
-    await call.agent.ask(DeviceServiceStub, "UpdateMapping", request)
+    await call.agent.ask(request)
     return None
 
 
 async def delete_mapping(kind: str, call: Call) -> Value:
-    await call.agent.ask(DeviceServiceStub, "DeleteMapping", pb.DeleteMappingRequest(kind=kind, id=call.text("id")))
+    await call.agent.ask(pb.DeleteMappingRequest(kind=kind, id=call.text("id")))
     return None
 
 
@@ -77,7 +76,7 @@ def _entries(call: Call) -> list[str]:
 
 async def list_devices(kind: str, call: Call) -> Value:
     request = pb.ListHostDevicesRequest(node=node_resource(call.text("node")), kind=kind)
-    devices = (await call.agent.ask(DeviceServiceStub, "ListHostDevices", request)).devices
+    devices = (await call.agent.ask(request)).devices
     if kind == "usb":
         return [_usb_row(one) for one in devices]
     hidden = call.words("pci-class-blacklist") if call.has("pci-class-blacklist") else _HIDDEN_CLASSES

@@ -5,7 +5,7 @@ from typing import Any
 
 from gateway.call import Call
 from gateway.errors import ApiError, invalid_parameters
-from gateway.handlers.guests import call_guest_rpc, find, operation
+from gateway.handlers.guests import find, operation
 from gateway.handlers.shared_parameters import DIGEST, STORAGE, TASK, version_of
 from gateway.operation import Operation
 from gateway.rpc_operation import ask_guest
@@ -14,7 +14,6 @@ from kvorum.config.sizes import parse_size
 from kvorum.errors import PermissionDenied
 from kvorum.v1 import disk_pb2 as pb
 from kvorum.v1 import guest_pb2
-from kvorum.v1.disk_pb2_grpc import DiskServiceStub
 
 
 async def resize(call: Call, kind: str) -> Value:
@@ -28,8 +27,7 @@ async def resize(call: Call, kind: str) -> Value:
         grow=size.startswith("+"),
         expected_version=version_of(call.text("digest")),
     )
-    answer: pb.ResizeDiskResponse = await ask_guest(call, kind, DiskServiceStub, "ResizeDisk", request)
-    return answer.task
+    return (await ask_guest(call, kind, request)).task
 
 
 async def move(call: Call, kind: str) -> Value:
@@ -49,8 +47,7 @@ async def move(call: Call, kind: str) -> Value:
         delete_source=call.flag("delete"),
         expected_version=version_of(call.text("digest")),
     )
-    answer: pb.MoveDiskResponse = await ask_guest(call, kind, DiskServiceStub, "MoveDisk", request)
-    return answer.task
+    return (await ask_guest(call, kind, request)).task
 
 
 async def _reassign(call: Call, kind: str) -> Value:
@@ -62,8 +59,7 @@ async def _reassign(call: Call, kind: str) -> Value:
         expected_version=version_of(call.text("digest")),
         expected_target_version=version_of(call.text("target-digest")),
     )
-    answer: pb.ReassignDiskResponse = await ask_guest(call, kind, DiskServiceStub, "ReassignDisk", request)
-    return answer.task
+    return (await ask_guest(call, kind, request)).task
 
 
 async def unlink(call: Call, kind: str) -> Value:
@@ -82,7 +78,7 @@ async def unlink(call: Call, kind: str) -> Value:
             message = f"VM {guest.vmid} is running and may be using its disks\nstop it first, or omit 'force'"
             raise ApiError(500, message)
         request.expected_version = guest.version
-    await call_guest_rpc(call, kind, "UpdateGuest", request)
+    await ask_guest(call, kind, request)
     return None
 
 

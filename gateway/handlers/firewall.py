@@ -14,9 +14,7 @@ from kvorum.firewall.macros import MACROS
 from kvorum.firewall.scope import CLUSTER, DEFAULTS, IGNORED, Level, Scope
 from kvorum.firewall.values import choice
 from kvorum.v1 import firewall_pb2 as pb
-from kvorum.v1.firewall_pb2_grpc import FirewallServiceStub
 from kvorum.v1.sdn_pb2 import ListSdnObjectsRequest
-from kvorum.v1.sdn_pb2_grpc import SdnServiceStub
 
 _ROW = record({}, is_open=True)
 _COMMENT = text("Comment", optional=True)
@@ -74,13 +72,8 @@ def _scope(call: Call) -> Scope:
     return Scope("node", call.text("node")) if call.has("node") else CLUSTER
 
 
-async def _ask(call: Call, method: str, **fields: object) -> Any:
-    request = getattr(pb, f"{method}Request")(name=_scope(call).name, **fields)
-    return await call.agent.ask(FirewallServiceStub, method, request)
-
-
 async def _load(call: Call) -> tuple[FirewallFile, pb.GetFirewallResponse]:
-    found = await _ask(call, "GetFirewall")
+    found = await call.agent.ask(pb.GetFirewallRequest(name=_scope(call).name))
     return await asyncio.to_thread(FirewallFile, _scope(call), found.content), found
 
 
@@ -114,6 +107,13 @@ def _operation(
     )
 
 
+_EDITS: Mapping[str, Any] = {
+    "POST": pb.CreateFirewallEntryRequest,
+    "PUT": pb.UpdateFirewallEntryRequest,
+    "DELETE": pb.DeleteFirewallEntryRequest,
+}
+
+
 def _edit(
     method: str,
     path: str,
@@ -122,18 +122,23 @@ def _edit(
     parameters: Mapping[str, Schema],
 ) -> Operation:
     """Return a route that edits one entry. `request` returns the fields of the RPC's request."""
-    verb = {"POST": "Create", "PUT": "Update", "DELETE": "Delete"}[method]
 
     async def handler(call: Call) -> Value:
         fields = request(call)
         # Unlike elsewhere, a zero digest is valid: it stands for a file that does not exist yet.
         version = min(int(call.text("digest"), 16), 2**63 - 1) if call.text("digest") else None
-        rpc = f"{'Update' if method == 'POST' and 'key' in fields else verb}FirewallEntry"
-        await _ask(call, rpc, **fields, expected_version=version, rollback_seconds=call.integer("rollback"))
+        request_type = _EDITS["PUT" if method == "POST" and "key" in fields else method]
+        await call.agent.ask(
+            request_type(
+                name=_scope(call).name, **fields, expected_version=version, rollback_seconds=call.integer("rollback")
+            )
+        )
         return None
 
     parameters = {**parameters, "digest": DIGEST, "rollback": _ROLLBACK}
-    return _operation(method, path, summary, handler, rpc=f"{verb}FirewallEntry", parameters=parameters)
+    return _operation(
+        method, path, summary, handler, rpc=_EDITS[method].__name__.removesuffix("Request"), parameters=parameters
+    )
 
 
 def _entries(path: str, template: str, noun: str, key: str, fields: Mapping[str, Schema]) -> Iterator[Operation]:
@@ -191,13 +196,15 @@ def _named(path: str, kind: str, noun: str, key: str) -> Iterator[Operation]:
 
     async def read(call: Call) -> Value:
         if kind == "group":
-            found = await call.agent.ask(FirewallServiceStub, "ListSecurityGroups", pb.ListSecurityGroupsRequest())
-            names = found.groups
+            groups = await call.agent.ask(pb.ListSecurityGroupsRequest())
+            names = dict(groups.groups)
+            version = groups.version
         else:
             file, found = await _load(call)
             names = file.names(kind)
+            version = found.version
         return [
-            {key: name, "digest": digest_of(found.version), **({"comment": names[name]} if names[name] else {})}
+            {key: name, "digest": digest_of(version), **({"comment": names[name]} if names[name] else {})}
             for name in sorted(names)
         ]
 
@@ -239,7 +246,7 @@ async def _references(call: Call) -> Value:
     if file.scope.level == "guest":
         names += [("guest", entry.fields["name"]) for entry in file.entries("aliases")]
         names += [("guest", f"+{name}") for name in file.names("ipset")]
-    objects = (await call.agent.ask(SdnServiceStub, "ListSdnObjects", ListSdnObjectsRequest())).objects
+    objects = (await call.agent.ask(ListSdnObjectsRequest())).objects
     for vnet in zones_by_vnet({one.name: {} for one in objects if one.state != "deleted"}):
         names += [("sdn", f"+{vnet}-{part}") for part in ("all", "gateway", "no-gateway", "dhcp")]
     rows: list[Value] = []
@@ -253,7 +260,7 @@ async def _references(call: Call) -> Value:
 
 
 async def _status(call: Call) -> Value:
-    found = await _ask(call, "GetFirewallStatus")
+    found = await call.agent.ask(pb.GetFirewallStatusRequest(name=_scope(call).name))
     return {
         "active": int(found.active),
         "datacenter": int(found.datacenter_enabled),
@@ -264,13 +271,15 @@ async def _status(call: Call) -> Value:
 
 
 async def _confirm(call: Call) -> Value:
-    await _ask(call, "ConfirmFirewall")
+    await call.agent.ask(pb.ConfirmFirewallRequest(name=_scope(call).name))
     return None
 
 
 async def _explain(call: Call) -> Value:
-    found = await _ask(
-        call, "ExplainPacket", **{name.replace("-", "_"): call.text(name) for name in (*_PACKET, "direction")}
+    found = await call.agent.ask(
+        pb.ExplainPacketRequest(
+            name=_scope(call).name, **{name.replace("-", "_"): call.text(name) for name in (*_PACKET, "direction")}
+        )
     )
     return {"action": found.action, "origin": found.origin}
 
@@ -278,7 +287,8 @@ async def _explain(call: Call) -> Value:
 async def _log(call: Call) -> Value:
     call.refuse("since", "until")
     rows: list[Value] = [
-        {"n": number, "t": line} for number, line in enumerate((await _ask(call, "GetFirewallLog")).lines, 1)
+        {"n": number, "t": line}
+        for number, line in enumerate((await call.agent.ask(pb.GetFirewallLogRequest(name=_scope(call).name))).lines, 1)
     ]
     return rows[call.integer("start") :][: call.integer("limit") or None]
 

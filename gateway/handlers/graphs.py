@@ -10,7 +10,6 @@ from gateway.operation import HandlingNode, Operation
 from gateway.schema import Schema, Value, integer, many, record, text
 from kvorum.ids import node_resource
 from kvorum.v1 import metrics_pb2 as pb
-from kvorum.v1.metrics_pb2_grpc import MetricsServiceStub
 
 TIMEFRAMES = ("hour", "day", "week", "month", "year")
 _MAXIMUM = "MAX"
@@ -20,20 +19,20 @@ async def node_graph(call: Call) -> Value:
     request = pb.GetNodeGraphRequest(
         name=node_resource(call.text("node")), timeframe=_frame(call), maximum=call.text("cf") == _MAXIMUM
     )
-    answer: pb.GetNodeGraphResponse = await call.agent.ask(MetricsServiceStub, "GetNodeGraph", request)
+    answer = await call.agent.ask(request)
     return rows(answer.graph)
 
 
 async def cluster_graph(call: Call) -> Value:
     request = pb.GetClusterGraphRequest(timeframe=_frame(call))
-    answer: pb.GetClusterGraphResponse = await call.agent.ask(MetricsServiceStub, "GetClusterGraph", request)
+    answer = await call.agent.ask(request)
     return rows(answer.graph)
 
 
 async def guest_graph(call: Call, kind: str) -> Value:
     guest = await find(call, kind)
     request = pb.GetGuestGraphRequest(name=guest.name, timeframe=_frame(call), maximum=call.text("cf") == _MAXIMUM)
-    answer: pb.GetGuestGraphResponse = await call.agent.ask(MetricsServiceStub, "GetGuestGraph", request)
+    answer = await call.agent.ask(request)
     return rows(answer.graph)
 
 
@@ -44,7 +43,7 @@ async def storage_graph(call: Call) -> Value:
         timeframe=_frame(call),
         maximum=call.text("cf") == _MAXIMUM,
     )
-    answer: pb.GetStorageGraphResponse = await call.agent.ask(MetricsServiceStub, "GetStorageGraph", request)
+    answer = await call.agent.ask(request)
     return rows(answer.graph)
 
 

@@ -3,19 +3,18 @@
 import base64
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
 from gateway.call import Call
-from gateway.handlers.guests import call_guest_rpc, operation
+from gateway.handlers.guests import operation
 from gateway.operation import Operation
 from gateway.rpc_operation import ask_guest
 from gateway.schema import ANYTHING, Schema, Value, flag, integer, many, record, text
 from kvorum.errors import InvalidInput
 from kvorum.v1 import guest_agent_pb2 as pb
 from kvorum.v1 import guest_pb2
-from kvorum.v1.guest_agent_pb2_grpc import GuestAgentServiceStub
 
 # Longer than the node agent's own timeout for the guest agent.
 RPC_TIMEOUT_S = 20.0
@@ -42,23 +41,23 @@ FACTS = {
 
 async def show(facts: "pb.GuestAgentFacts.ValueType", call: Call, kind: str) -> Value:
     request = pb.GetGuestAgentFactsRequest(facts=facts)
-    answer: pb.GetGuestAgentFactsResponse = await _ask(call, kind, "GetGuestAgentFacts", request)
+    answer = await ask_guest(call, kind, request)
     return {"result": msgspec.json.decode(answer.json or "{}")}
 
 
 async def show_freeze_status(call: Call, kind: str) -> Value:
-    answer = await _ask(call, kind, "GetGuestFreezeStatus", pb.GetGuestFreezeStatusRequest())
+    answer = await ask_guest(call, kind, pb.GetGuestFreezeStatusRequest())
     return {"result": "frozen" if answer.frozen else "thawed"}
 
 
 async def manage_file_systems(action: "pb.GuestFileSystemAction.ValueType", call: Call, kind: str) -> Value:
     request = pb.ManageGuestFileSystemsRequest(action=action)
-    answer = await _ask(call, kind, "ManageGuestFileSystems", request, SLOW_TIMEOUT_S)
+    answer = await ask_guest(call, kind, request, timeout_s=SLOW_TIMEOUT_S)
     return {"result": msgspec.json.decode(answer.json or "{}")}
 
 
 async def change_power(change: "pb.GuestPowerChange.ValueType", call: Call, kind: str) -> Value:
-    await _ask(call, kind, "RequestGuestPowerChange", pb.RequestGuestPowerChangeRequest(change=change))
+    await ask_guest(call, kind, pb.RequestGuestPowerChangeRequest(change=change))
     return {"result": {}}
 
 
@@ -69,7 +68,7 @@ async def run_named(call: Call, kind: str) -> Value:
 
 async def read_file(call: Call, kind: str) -> Value:
     request = pb.GetGuestFileRequest(path=call.text("file"), offset=call.integer("offset"), count=call.integer("count"))
-    answer: pb.GetGuestFileResponse = await _ask(call, kind, "GetGuestFile", request, SLOW_TIMEOUT_S)
+    answer = await ask_guest(call, kind, request, timeout_s=SLOW_TIMEOUT_S)
     data = answer.content if call.flag("decode") else base64.b64encode(answer.content)
     try:
         content = data.decode()
@@ -87,7 +86,7 @@ async def write_file(call: Call, kind: str) -> Value:
         except ValueError:
             raise InvalidInput("the content is not valid base64", field="content", remedy="omit encode=0") from None
     request = pb.WriteGuestFileRequest(path=call.text("file"), content=content)
-    await _ask(call, kind, "WriteGuestFile", request, SLOW_TIMEOUT_S)
+    await ask_guest(call, kind, request, timeout_s=SLOW_TIMEOUT_S)
     return None
 
 
@@ -95,19 +94,19 @@ async def set_password(call: Call, kind: str) -> Value:
     request = pb.SetGuestPasswordRequest(
         username=call.text("username"), password=call.text("password"), crypted=call.flag("crypted")
     )
-    await _ask(call, kind, "SetGuestPassword", request)
+    await ask_guest(call, kind, request)
     return {"result": {}}
 
 
 async def execute(call: Call, kind: str) -> Value:
     request = pb.ExecuteInGuestRequest(command=call.texts("command"), input=call.text("input-data").encode())
-    answer: pb.ExecuteInGuestResponse = await _ask(call, kind, "ExecuteInGuest", request)
+    answer = await ask_guest(call, kind, request)
     return {"pid": answer.pid}
 
 
 async def show_execution(call: Call, kind: str) -> Value:
     request = pb.GetGuestExecutionRequest(pid=call.integer("pid"))
-    answer: pb.GetGuestExecutionResponse = await _ask(call, kind, "GetGuestExecution", request)
+    answer = await ask_guest(call, kind, request)
     row: dict[str, Value] = {"exited": int(answer.exited)}
     if answer.HasField("exit_code"):
         row["exitcode"] = answer.exit_code
@@ -126,9 +125,7 @@ async def show_execution(call: Call, kind: str) -> Value:
 
 async def show_interfaces(call: Call, kind: str) -> Value:
     request = guest_pb2.ListContainerInterfacesRequest()
-    answer: guest_pb2.ListContainerInterfacesResponse = await call_guest_rpc(
-        call, kind, "ListContainerInterfaces", request
-    )
+    answer = await ask_guest(call, kind, request)
     return [_interface(one) for one in answer.interfaces]
 
 
@@ -146,10 +143,6 @@ def _interface(one: guest_pb2.ContainerInterface) -> Value:
         row.setdefault(family, text_)
         addresses.append({"ip-address": address, "ip-address-type": family, "prefix": prefix or "0"})
     return row | {"ip-addresses": addresses}
-
-
-async def _ask(call: Call, kind: str, method: str, request: Any, timeout_s: float = RPC_TIMEOUT_S) -> Any:
-    return await ask_guest(call, kind, GuestAgentServiceStub, method, request, timeout_s=timeout_s)
 
 
 class _Command(NamedTuple):

@@ -31,11 +31,8 @@ from kvorum.config.options import is_enabled
 from kvorum.errors import AlreadyExists
 from kvorum.ids import node_resource
 from kvorum.v1 import guest_pb2 as pb
-from kvorum.v1.guest_pb2_grpc import GuestServiceStub
 from kvorum.v1.snapshot_pb2 import GetSnapshotRequest
-from kvorum.v1.snapshot_pb2_grpc import SnapshotServiceStub
 from kvorum.v1.task_pb2 import WaitTaskRequest
-from kvorum.v1.task_pb2_grpc import TaskServiceStub
 
 # Root volume size for a container created without `rootfs`, as in Proxmox VE.
 DEFAULT_ROOT_GIB = "4"
@@ -46,21 +43,11 @@ GuestHandler = Callable[[Call, str], Awaitable[Value]]
 
 async def find(call: Call, kind: str, *, view: pb.GuestView.ValueType = pb.GUEST_VIEW_FULL) -> pb.Guest:
     """Fetch the guest named in the request path. The basic `view` is much cheaper. Raises `ApiError`."""
-    answer: pb.GetGuestResponse = await call_guest_rpc(call, kind, "GetGuest", pb.GetGuestRequest(view=view))
-    return answer.guest
-
-
-async def ask(call: Call, method: str, request: Any) -> Any:
-    return await call.agent.ask(GuestServiceStub, method, request)
-
-
-async def call_guest_rpc(call: Call, kind: str, method: str, request: Any) -> Any:
-    """Call a GuestService RPC for the guest named in the request path."""
-    return await ask_guest(call, kind, GuestServiceStub, method, request)
+    return (await ask_guest(call, kind, pb.GetGuestRequest(view=view))).guest
 
 
 async def snapshot_config(call: Call, kind: str, name: str) -> Value:
-    found = await ask_guest(call, kind, SnapshotServiceStub, "GetSnapshot", GetSnapshotRequest(snapshot=name))
+    found = await ask_guest(call, kind, GetSnapshotRequest(snapshot=name))
     return {
         **config_response(found.config, kind),
         "description": found.snapshot.description,
@@ -119,7 +106,7 @@ async def create(call: Call, kind: str) -> Value:
         pool=call.text("pool"),
     )
     try:
-        answer: pb.CreateGuestResponse = await ask(call, "CreateGuest", request)
+        answer = await call.agent.ask(request)
     except AlreadyExists as error:
         raise already_exists(kind, vmid, error) from error
     return answer.task
@@ -146,7 +133,7 @@ async def change_in_background(call: Call, kind: str) -> Value:
 async def _change(call: Call, kind: str, *, in_background: bool) -> Value:
     deleted = ["ide2" if key == "cdrom" else key for key in call.words("delete")]
     if call.flag("skiplock") and "lock" in deleted:
-        await call_guest_rpc(call, kind, "UnlockGuest", pb.UnlockGuestRequest())
+        await ask_guest(call, kind, pb.UnlockGuestRequest())
         deleted.remove("lock")
     request = pb.UpdateGuestRequest(
         config=request_settings(call, kind),
@@ -156,7 +143,7 @@ async def _change(call: Call, kind: str, *, in_background: bool) -> Value:
         expected_version=version_of(call.text("digest")),
         as_task=in_background,
     )
-    answer: pb.UpdateGuestResponse = await call_guest_rpc(call, kind, "UpdateGuest", request)
+    answer = await ask_guest(call, kind, request)
     return answer.task if in_background else None
 
 
@@ -166,8 +153,8 @@ async def _stop_for_deletion(call: Call, kind: str) -> None:
     guest = await find(call, kind)
     is_kept = guest.lock or is_enabled(guest.config, "protection") or (guest.ha_managed and not call.flag("purge"))
     if not is_kept and guest.state in (pb.GUEST_STATE_RUNNING, pb.GUEST_STATE_PAUSED):
-        upid = (await call_guest_rpc(call, kind, "StopGuest", pb.StopGuestRequest())).task
-        if error := (await call.agent.ask(TaskServiceStub, "WaitTask", WaitTaskRequest(upid=upid))).task.error:
+        upid = (await ask_guest(call, kind, pb.StopGuestRequest())).task
+        if error := (await call.agent.ask(WaitTaskRequest(upid=upid))).task.error:
             raise ApiError(500, error)
 
 
@@ -175,8 +162,7 @@ async def delete(call: Call, kind: str) -> Value:
     if kind == "lxc" and call.flag("force"):
         await _stop_for_deletion(call, kind)
     request = pb.DeleteGuestRequest(purge=call.flag("purge"), free_unreferenced=call.flag("destroy-unreferenced-disks"))
-    answer: pb.DeleteGuestResponse = await call_guest_rpc(call, kind, "DeleteGuest", request)
-    return answer.task
+    return (await ask_guest(call, kind, request)).task
 
 
 _CDROM = {"cdrom": text("An ISO volume or `none`; short for ide2 with media=cdrom", optional=True)}

@@ -12,8 +12,6 @@ from gateway.schema import NULL, Schema, Value, flag, integer, many, record, tex
 from kvorum.errors import InvalidInput
 from kvorum.v1 import guest_pb2
 from kvorum.v1 import ha_pb2 as pb
-from kvorum.v1.guest_pb2_grpc import GuestServiceStub
-from kvorum.v1.ha_pb2_grpc import HaServiceStub
 
 Row = dict[str, Value]
 
@@ -38,7 +36,7 @@ async def show_resource(call: Call) -> Value:
 
 
 async def add_resource(call: Call) -> Value:
-    await _ask(call, "AddHaResource", pb.AddHaResourceRequest(resource=_resource_spec(call, await _sid(call))))
+    await call.agent.ask(pb.AddHaResourceRequest(resource=_resource_spec(call, await _sid(call))))
     return None
 
 
@@ -62,30 +60,30 @@ async def change_resource(call: Call) -> Value:
             spec.request_state = pb.HA_REQUEST_STATE_STARTED
         else:
             raise InvalidInput(f"option '{name}' cannot be deleted", field="delete")
-    await _ask(call, "UpdateHaResource", pb.UpdateHaResourceRequest(resource=spec))
+    await call.agent.ask(pb.UpdateHaResourceRequest(resource=spec))
     return None
 
 
 async def remove_resource(call: Call) -> Value:
-    await _ask(call, "RemoveHaResource", pb.RemoveHaResourceRequest(sid=await _sid(call)))
+    await call.agent.ask(pb.RemoveHaResourceRequest(sid=await _sid(call)))
     return None
 
 
 async def migrate(call: Call) -> Value:
     sid = await _sid(call)
-    await _ask(call, "MigrateHaResource", pb.MigrateHaResourceRequest(sid=sid, target_node=call.text("node")))
+    await call.agent.ask(pb.MigrateHaResourceRequest(sid=sid, target_node=call.text("node")))
     return {"sid": sid, "requested-node": call.text("node")}
 
 
 async def relocate(call: Call) -> Value:
     sid = await _sid(call)
-    await _ask(call, "RelocateHaResource", pb.RelocateHaResourceRequest(sid=sid, target_node=call.text("node")))
+    await call.agent.ask(pb.RelocateHaResourceRequest(sid=sid, target_node=call.text("node")))
     return {"sid": sid, "requested-node": call.text("node")}
 
 
 async def list_rules(call: Call) -> Value:
     wanted, about = call.text("type"), call.text("resource")
-    rules = (await _ask(call, "ListHaRules", pb.ListHaRulesRequest())).rules
+    rules = (await call.agent.ask(pb.ListHaRulesRequest())).rules
     return [_rule(rule) for rule in rules if wanted in ("", rule.kind) and (not about or about in rule.resources)]
 
 
@@ -97,7 +95,7 @@ async def show_rule(call: Call) -> Value:
 async def add_rule(call: Call) -> Value:
     is_strict = call.text("type") == "resource-affinity"
     rule = _changed_rule(call, pb.HaRule(enabled=True, strict=is_strict))
-    await _ask(call, "AddHaRule", pb.AddHaRuleRequest(rule=rule))
+    await call.agent.ask(pb.AddHaRuleRequest(rule=rule))
     return None
 
 
@@ -115,18 +113,18 @@ async def change_rule(call: Call) -> Value:
             before.ClearField(_RULE_NUMBERS[name])  # type: ignore[arg-type]
         else:
             raise InvalidInput(f"option '{name}' cannot be deleted", field="delete")
-    await _ask(call, "ReplaceHaRule", pb.ReplaceHaRuleRequest(rule=_changed_rule(call, before)))
+    await call.agent.ask(pb.ReplaceHaRuleRequest(rule=_changed_rule(call, before)))
     return None
 
 
 async def remove_rule(call: Call) -> Value:
-    await _ask(call, "RemoveHaRule", pb.RemoveHaRuleRequest(id=call.text("rule")))
+    await call.agent.ask(pb.RemoveHaRuleRequest(id=call.text("rule")))
     return None
 
 
 async def current(call: Call) -> Value:
     """Return status rows for the quorum, the manager, each local resource manager and each resource."""
-    status: pb.GetHaStatusResponse = await _ask(call, "GetHaStatus", pb.GetHaStatusRequest())
+    status = await call.agent.ask(pb.GetHaStatusRequest())
     manager = name_of(status.manager_node)
     rows: list[Value] = [
         {
@@ -160,7 +158,7 @@ async def current(call: Call) -> Value:
 
 
 async def manager_status(call: Call) -> Value:
-    status: pb.GetHaStatusResponse = await _ask(call, "GetHaStatus", pb.GetHaStatusRequest())
+    status = await call.agent.ask(pb.GetHaStatusRequest())
     return {
         "quorum": {"quorate": str(int(status.quorate))},
         "manager_status": {
@@ -174,13 +172,8 @@ async def manager_status(call: Call) -> Value:
     }
 
 
-async def _ask(call: Call, method: str, request: Any) -> Any:
-    return await call.agent.ask(HaServiceStub, method, request)
-
-
 async def _resources(call: Call) -> list[pb.HaResource]:
-    answer: pb.ListHaResourcesResponse = await _ask(call, "ListHaResources", pb.ListHaResourcesRequest())
-    return list(answer.resources)
+    return list((await call.agent.ask(pb.ListHaResourcesRequest())).resources)
 
 
 async def _find(call: Call) -> pb.HaResource:
@@ -200,7 +193,7 @@ async def _sid(call: Call) -> str:
     if call.text("type"):
         return f"{call.text('type')}:{sid}"
     request = guest_pb2.GetGuestRequest(name=f"guests/{sid}", view=guest_pb2.GUEST_VIEW_BASIC)
-    answer: guest_pb2.GetGuestResponse = await call.agent.ask(GuestServiceStub, "GetGuest", request)
+    answer = await call.agent.ask(request)
     return f"{'vm' if answer.guest.kind == guest_pb2.GUEST_KIND_VM else 'ct'}:{sid}"
 
 
@@ -258,7 +251,7 @@ def _rule(rule: pb.HaRule) -> Row:
 
 async def _find_rule(call: Call) -> pb.HaRule:
     name = call.text("rule")
-    answer: pb.ListHaRulesResponse = await _ask(call, "ListHaRules", pb.ListHaRulesRequest())
+    answer = await call.agent.ask(pb.ListHaRulesRequest())
     for rule in answer.rules:
         if rule.id == name:
             return rule

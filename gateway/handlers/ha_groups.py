@@ -1,7 +1,5 @@
 """`/cluster/ha/groups`: Proxmox VE 8's HA groups, which act as node-affinity rules."""
 
-from typing import Any
-
 from gateway.call import Call
 from gateway.handlers.shared_parameters import DIGEST, digest_of, version_of
 from gateway.operation import Operation
@@ -10,7 +8,6 @@ from gateway.schema import Schema, Value, flag, many, record, text, words
 from gateway.setting_maps import changes
 from kvorum.errors import NotFound
 from kvorum.v1 import ha_group_pb2 as pb
-from kvorum.v1.ha_group_pb2_grpc import HaGroupServiceStub
 
 _FLAGS = ("restricted", "nofailback")
 
@@ -26,7 +23,7 @@ async def show(call: Call) -> Value:
 
 
 async def create(call: Call) -> Value:
-    await _ask(call, "CreateHaGroup", pb.CreateHaGroupRequest(id=call.text("group"), options=changes(call, _SETTINGS)))
+    await call.agent.ask(pb.CreateHaGroupRequest(id=call.text("group"), options=changes(call, _SETTINGS)))
     return None
 
 
@@ -34,12 +31,12 @@ async def update(call: Call) -> Value:
     request = pb.UpdateHaGroupRequest(
         id=call.text("group"), options=changes(call, _SETTINGS), expected_version=version_of(call.text("digest"))
     )
-    await _ask(call, "UpdateHaGroup", request)
+    await call.agent.ask(request)
     return None
 
 
 async def _groups(call: Call) -> dict[str, Value]:
-    answer: pb.ListHaGroupsResponse = await _ask(call, "ListHaGroups", pb.ListHaGroupsRequest())
+    answer = await call.agent.ask(pb.ListHaGroupsRequest())
     return {
         one.id: {
             "group": one.id,
@@ -51,10 +48,6 @@ async def _groups(call: Call) -> dict[str, Value]:
         }
         for one in answer.groups
     }
-
-
-async def _ask(call: Call, method: str, request: Any) -> Any:
-    return await call.agent.ask(HaGroupServiceStub, method, request)
 
 
 _NODES = text("Nodes with optional priorities, such as n1:2,n2:1", max_length=8192)

@@ -7,7 +7,6 @@ from gateway.rpc_operation import rpc_operation
 from gateway.schema import Value, many, record, text
 from kvorum.ids import node_resource
 from kvorum.v1 import imports_pb2 as pb
-from kvorum.v1.imports_pb2_grpc import ImportServiceStub
 
 _PATH = "/nodes/{node}/aplinfo"
 
@@ -30,7 +29,7 @@ async def _metadata(call: Call) -> Value:
     request = pb.GetApplianceRequest(
         node=node_resource(call.text("node")), volid=prefix + call.text("volume").removeprefix(prefix)
     )
-    found: pb.GetApplianceResponse = await call.agent.ask(ImportServiceStub, "GetAppliance", request)
+    found = await call.agent.ask(request)
     return {
         "type": "vm",
         "source": request.volid.removeprefix(prefix),

@@ -11,7 +11,6 @@ from gateway.schema import ANYTHING, Value, flag, integer, many, record, text
 from kvorum.ids import node_resource
 from kvorum.journal import lines_of
 from kvorum.v1 import system_pb2 as pb
-from kvorum.v1.system_pb2_grpc import SystemServiceStub
 
 _COUNT_MAX = 2**32 - 1
 _TRUNCATED = "-- Further entries were left out: continue from a cursor, or choose a shorter period --"
@@ -34,7 +33,7 @@ async def _journal(call: Call) -> Value:
         with_units=is_structured and call.flag("units"),
         with_identifiers=is_structured and call.flag("identifiers"),
     )
-    response: pb.ListJournalEntriesResponse = await call.agent.ask(SystemServiceStub, "ListJournalEntries", request)
+    response = await call.agent.ask(request)
     if is_structured:
         return _records(request, response)
     if not (entries := response.entries):

@@ -8,7 +8,6 @@ from gateway.rpc_operation import rpc_operation
 from gateway.schema import Value, flag, integer, many, record, text, words
 from kvorum.cluster_links import MAX_NUMBER, MAX_PRIORITY
 from kvorum.v1 import cluster_pb2 as pb
-from kvorum.v1.cluster_pb2_grpc import ClusterServiceStub
 
 _STATES = {pb.LINK_STATE_UP: "up", pb.LINK_STATE_DOWN: "down", pb.LINK_STATE_UNSPECIFIED: "unknown"}
 _LINK = {"link": integer("Link number", minimum=0, maximum=MAX_NUMBER)}
@@ -38,7 +37,7 @@ async def update(call: Call) -> Value:
         addresses[node] = address
     priority = call.integer("priority") if call.has("priority") else None
     request = pb.UpdateClusterLinkRequest(number=call.integer("link"), addresses=addresses, priority=priority)
-    await call.agent.ask(ClusterServiceStub, "UpdateClusterLink", request)
+    await call.agent.ask(request)
     return None
 
 

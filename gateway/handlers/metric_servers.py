@@ -1,7 +1,5 @@
 """`/cluster/metrics`: InfluxDB and Graphite servers, and the export of recent values."""
 
-from typing import Any
-
 from gateway.call import Call
 from gateway.handlers.shared_parameters import DIGEST, digest_of, version_of
 from gateway.operation import Operation
@@ -13,7 +11,6 @@ from kvorum.config.metric_servers import ID, TOKEN, TYPES
 from kvorum.config.options.values import by_key
 from kvorum.errors import NotFound
 from kvorum.v1 import metric_server_pb2 as pb
-from kvorum.v1.metric_server_pb2_grpc import MetricServerServiceStub
 
 _OPTIONS = by_key(option for table in TYPES.values() for option in table)
 _SETTINGS = option_parameters(_OPTIONS.values())
@@ -34,7 +31,7 @@ async def create(call: Call) -> Value:
     options = changes(call, _SETTINGS)
     token = options.pop(TOKEN, "")
     request = pb.CreateMetricServerRequest(id=call.text("id"), type=call.text("type"), options=options, token=token)
-    await _ask(call, "CreateMetricServer", request)
+    await call.agent.ask(request)
     return None
 
 
@@ -45,7 +42,7 @@ async def update(call: Call) -> Value:
     request = pb.UpdateMetricServerRequest(
         id=call.text("id"), options=options, token=token, expected_version=version_of(call.text("digest"))
     )
-    await _ask(call, "UpdateMetricServer", request)
+    await call.agent.ask(request)
     return None
 
 
@@ -56,7 +53,7 @@ async def export(call: Call) -> Value:
         history=call.flag("history"),
         start_time=call.integer("start-time"),
     )
-    answer: pb.ListMetricValuesResponse = await _ask(call, "ListMetricValues", request)
+    answer = await call.agent.ask(request)
     rows = [
         {
             "id": one.id,
@@ -71,7 +68,7 @@ async def export(call: Call) -> Value:
 
 
 async def _rows(call: Call) -> list[dict[str, Value]]:
-    answer: pb.ListMetricServersResponse = await _ask(call, "ListMetricServers", pb.ListMetricServersRequest())
+    answer = await call.agent.ask(pb.ListMetricServersRequest())
     return [
         {
             "server": "",
@@ -85,10 +82,6 @@ async def _rows(call: Call) -> list[dict[str, Value]]:
         }
         for one in answer.servers
     ]
-
-
-async def _ask(call: Call, method: str, request: Any) -> Any:
-    return await call.agent.ask(MetricServerServiceStub, method, request)
 
 
 _ID: dict[str, Schema] = {"id": text("Name of the metric server", pattern=ID)}

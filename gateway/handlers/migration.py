@@ -11,8 +11,6 @@ from gateway.schema import Schema, Value, flag, integer, many, number, record, t
 from kvorum.ids import node_resource, parse_vmid
 from kvorum.v1 import drain_pb2 as pb
 from kvorum.v1 import guest_pb2
-from kvorum.v1.drain_pb2_grpc import DrainServiceStub
-from kvorum.v1.guest_pb2_grpc import GuestServiceStub
 
 
 async def migrate(call: Call, kind: str) -> Value:
@@ -30,11 +28,11 @@ async def migrate(call: Call, kind: str) -> Value:
         force=call.flag("force"),
         without_conntrack_state=call.has("with-conntrack-state") and not call.flag("with-conntrack-state"),
     )
-    return str((await ask_guest(call, kind, GuestServiceStub, "MigrateGuest", request)).task)
+    return (await ask_guest(call, kind, request)).task
 
 
 async def list_targets(call: Call, kind: str) -> Value:
-    found = await ask_guest(call, kind, DrainServiceStub, "ListMigrationTargets", pb.ListMigrationTargetsRequest())
+    found = await ask_guest(call, kind, pb.ListMigrationTargetsRequest())
     allowed: list[Value] = [node for node, why in sorted(found.obstacles.items()) if not why]
     refused: dict[str, Value] = {node: {"reason": why} for node, why in found.obstacles.items() if why}
     if kind == "lxc":
@@ -66,7 +64,7 @@ async def migrate_all(call: Call) -> Value:
         with_local_disks=call.flag("with-local-disks"),
         max_workers=call.integer("max-workers") or call.integer("maxworkers"),
     )
-    return str((await call.agent.ask(DrainServiceStub, "DrainNode", request)).task)
+    return (await call.agent.ask(request)).task
 
 
 def _cpu_baseline(found: pb.GetCpuBaselineResponse) -> Value:

@@ -7,13 +7,12 @@ from gateway.rpc_operation import ask_guest
 from gateway.schema import Value, text
 from kvorum.errors import Refused
 from kvorum.v1 import vm_pb2 as pb
-from kvorum.v1.vm_pb2_grpc import VmServiceStub
 
 
 async def run_command(call: Call) -> Value:
     request = pb.RunMonitorCommandRequest(command=call.text("command"))
     try:
-        return str((await ask_guest(call, "qemu", VmServiceStub, "RunMonitorCommand", request)).output)
+        return (await ask_guest(call, "qemu", request)).output
     except Refused as error:
         if error.details.get("state") != "stopped":
             raise

@@ -3,7 +3,6 @@
 from contextlib import suppress
 from functools import partial
 from ipaddress import ip_interface
-from typing import Any
 
 from gateway.call import Call
 from gateway.handlers.shared_parameters import NODE_PATH, TASK
@@ -15,8 +14,6 @@ from kvorum.errors import InvalidInput, PermissionDenied
 from kvorum.ids import node_resource
 from kvorum.v1 import network_pb2 as pb
 from kvorum.v1 import node_pb2
-from kvorum.v1.network_pb2_grpc import NetworkServiceStub
-from kvorum.v1.node_pb2_grpc import NodeServiceStub
 
 _text, _flag, _integer = partial(text, optional=True), partial(flag, optional=True), partial(integer, optional=True)
 _TYPES = ("bridge", "bond", "eth", "alias", "vlan", "fabric", "OVSBridge", "OVSBond", "OVSPort", "OVSIntPort", "vnet",
@@ -67,19 +64,14 @@ _DETAILS = {
 _RETURNED = _SETTINGS | _DETAILS | {key: _text(_SETTINGS[key].description) for key in ("mtu", "vlan-id", "netmask6")}
 
 
-async def _ask(call: Call, method: str, **fields: Any) -> Any:
-    request = getattr(pb, f"{method}Request")(node=node_resource(call.text("node")), **fields)
-    return await call.agent.ask(NetworkServiceStub, method, request)
-
-
 async def _rows(call: Call) -> dict[str, dict[str, Value]]:
     """Return the kernel's interfaces, overlaid with their configuration if the caller may read it."""
     request = node_pb2.ListNetworkInterfacesRequest(node=node_resource(call.text("node")))
-    live = await call.agent.ask(NodeServiceStub, "ListNetworkInterfaces", request)
+    live = await call.agent.ask(request)
     rows = {one.name: _live_row(one) for one in live.interfaces}
     # An unreadable file must not hide the bridges; `network-status` reports it.
     with suppress(PermissionDenied, InvalidInput):
-        for one in (await _ask(call, "GetNetwork")).interfaces:
+        for one in (await call.agent.ask(pb.GetNetworkRequest(node=node_resource(call.text("node"))))).interfaces:
             if one.settings:
                 rows[one.name] = _configured_row(one, rows.get(one.name, {}))
             if one.locked and one.name in rows:
@@ -131,7 +123,7 @@ async def _list(call: Call) -> Value:
 
 async def _get(call: Call) -> Value:
     name = call.text("iface")
-    for one in (await _ask(call, "GetNetwork")).interfaces:
+    for one in (await call.agent.ask(pb.GetNetworkRequest(node=node_resource(call.text("node"))))).interfaces:
         if one.name == name and one.settings:
             return _configured_row(one, {"exists": 1} if one.active else {})
     if row := (await _rows(call)).get(name):
@@ -139,16 +131,28 @@ async def _get(call: Call) -> Value:
     raise InvalidInput("interface does not exist", field="iface")
 
 
-async def _stage(method: str, call: Call) -> None:
-    await _ask(call, method, iface=call.text("iface"), settings=changes(call, _SETTINGS))
+async def _stage(request_type: type[pb.CreateInterfaceRequest | pb.UpdateInterfaceRequest], call: Call) -> None:
+    await call.agent.ask(
+        request_type(node=node_resource(call.text("node")), iface=call.text("iface"), settings=changes(call, _SETTINGS))
+    )
 
 
 async def _set_dns(call: Call) -> None:
-    await _ask(call, "UpdateDns", servers=filter(None, map(call.text, _SERVERS)), search=call.text("search"))
+    await call.agent.ask(
+        pb.UpdateDnsRequest(
+            node=node_resource(call.text("node")),
+            servers=filter(None, map(call.text, _SERVERS)),
+            search=call.text("search"),
+        )
+    )
 
 
 async def _set_hosts(call: Call) -> None:
-    await _ask(call, "UpdateHostsFile", data=call.text("data"), digest=call.text("digest"))
+    await call.agent.ask(
+        pb.UpdateHostsFileRequest(
+            node=node_resource(call.text("node")), data=call.text("data"), digest=call.text("digest")
+        )
+    )
 
 
 _NODE = "/nodes/{node}"
@@ -167,10 +171,10 @@ OPERATIONS = (
              parameters={**NODE_PATH, "type": _text("Filter by interface type", choices=_TYPES)}),
     _on_node(method="GET", path=_ONE, summary="Get an interface's settings", handler=_get, result=_INTERFACE,
              rpc="NetworkService/GetNetwork", parameters=_IFACE),
-    _on_node(method="POST", path=_ALL, summary="Stage a new interface", handler=partial(_stage, "CreateInterface"),
+    _on_node(method="POST", path=_ALL, summary="Stage a new interface", handler=partial(_stage, pb.CreateInterfaceRequest),
              rpc="NetworkService/CreateInterface", parameters=_IFACE | _SETTINGS),
-    _on_node(method="PUT", path=_ONE, summary="Stage a change to an interface", handler=partial(_stage, "UpdateInterface"),
-             rpc="NetworkService/UpdateInterface",
+    _on_node(method="PUT", path=_ONE, summary="Stage a change to an interface",
+             handler=partial(_stage, pb.UpdateInterfaceRequest), rpc="NetworkService/UpdateInterface",
              parameters=_IFACE | _SETTINGS | {"delete": words("Settings to remove", optional=True)}),
     rpc_operation("DELETE", _ONE, "NetworkService/DeleteInterface", "Stage an interface's removal", parameters=_IFACE),
     rpc_operation("POST", f"{_ONE}/bridge", "NetworkService/BridgeInterface", "Stage a bridge that takes over the addresses",

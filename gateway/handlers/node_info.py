@@ -1,7 +1,5 @@
 """`/nodes/{node}`: time, hardware facts, DNS and guest traffic. Node load is in `gateway.handlers.overview`."""
 
-from typing import Any
-
 from gateway.call import Call
 from gateway.handlers.shared_parameters import NODE_PATH
 from gateway.operation import HandlingNode, Operation
@@ -10,7 +8,6 @@ from gateway.schema import Schema, Value, flag, integer, many, record, text
 from kvorum.errors import KvorumError
 from kvorum.ids import node_resource
 from kvorum.v1 import node_pb2 as pb
-from kvorum.v1.node_pb2_grpc import NodeServiceStub
 
 _DNS_MAX = 3
 _KERNEL = ("sysname", "release", "version", "machine")
@@ -33,9 +30,7 @@ STATUS_FACTS: dict[str, Schema] = {
 async def status_facts(call: Call, cpus: int) -> dict[str, Value]:
     """Return a node's kernel and processors. For an unreachable or older node, only the number of `cpus` is known."""
     try:
-        facts: pb.GetNodeFactsResponse = await call.agent.ask(
-            NodeServiceStub, "GetNodeFacts", pb.GetNodeFactsRequest(node=_node(call)), timeout_s=2
-        )
+        facts = await call.agent.ask(pb.GetNodeFactsRequest(node=_node(call)), timeout_s=2)
     except KvorumError:
         return {"kversion": "", "cpuinfo": {"cpus": cpus, "cores": cpus, "sockets": 1, "model": "unknown"}}
     kernel, cpu = facts.kernel, facts.cpu
@@ -61,7 +56,7 @@ async def status_facts(call: Call, cpus: int) -> dict[str, Value]:
 
 
 async def time(call: Call) -> Value:
-    answer: pb.GetNodeTimeResponse = await _ask(call, "GetNodeTime", pb.GetNodeTimeRequest(node=_node(call)))
+    answer = await call.agent.ask(pb.GetNodeTimeRequest(node=_node(call)))
     return {
         "time": answer.time,
         # Clients expect local time encoded as if it were UTC.
@@ -73,24 +68,20 @@ async def time(call: Call) -> Value:
 
 
 async def dns(call: Call) -> Value:
-    answer: pb.GetNodeDnsResponse = await _ask(call, "GetNodeDns", pb.GetNodeDnsRequest(node=_node(call)))
+    answer = await call.agent.ask(pb.GetNodeDnsRequest(node=_node(call)))
     row: dict[str, Value] = {f"dns{number}": one for number, one in enumerate(answer.servers[:_DNS_MAX], start=1)}
     return row | ({"search": answer.search} if answer.search else {})
 
 
 async def traffic(call: Call) -> Value:
     request = pb.ListGuestTrafficRequest(node=_node(call))
-    answer: pb.ListGuestTrafficResponse = await _ask(call, "ListGuestTraffic", request)
+    answer = await call.agent.ask(request)
     # Counters are summed over all of a guest's NICs.
     return [{"vmid": one.vmid, "dev": "net", "in": one.received_bytes, "out": one.sent_bytes} for one in answer.guests]
 
 
 def _node(call: Call) -> str:
     return node_resource(call.text("node"))
-
-
-async def _ask(call: Call, method: str, request: Any) -> Any:
-    return await call.agent.ask(NodeServiceStub, method, request)
 
 
 OPERATIONS = (

@@ -7,7 +7,6 @@ from gateway.rpc_operation import rpc_operation
 from gateway.schema import Value, many, record, text
 from kvorum.ids import node_resource
 from kvorum.v1 import system_pb2 as pb
-from kvorum.v1.system_pb2_grpc import SystemServiceStub
 
 _ONE = "/nodes/{node}/services/{service}"
 INDEX_KEYS = {_ONE: "subdir"}
@@ -47,7 +46,7 @@ def _control(action: str, summary: str) -> Operation:
     async def handle(call: Call) -> Value:
         node, service = node_resource(call.text("node")), call.text("service")
         request = pb.ControlSystemServiceRequest(node=node, service=service, action=action)
-        return str((await call.agent.ask(SystemServiceStub, "ControlSystemService", request)).task)
+        return (await call.agent.ask(request)).task
 
     return Operation(
         method="POST", path=f"{_ONE}/{action}", summary=summary, handler=handle, rpc="SystemService/ControlSystemService",

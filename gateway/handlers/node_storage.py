@@ -10,7 +10,6 @@ from gateway.rpc_operation import rpc_operation
 from gateway.schema import Schema, Value, flag, integer, many, number, record, text, words
 from kvorum.ids import node_resource
 from kvorum.v1 import node_storage_pb2 as pb
-from kvorum.v1.node_storage_pb2_grpc import NodeStorageServiceStub as Stub
 
 INDEX_KEYS = {"/nodes/{node}/scan": "method"}
 _OPTIONAL = text(optional=True)
@@ -24,7 +23,7 @@ def _scan(type_: str, what: str, columns: tuple[str, ...], **parameters: Schema)
             location=call.text("server") or call.text("portal") or call.text("vg"),
             **{name: call.text(name) for name in ("username", "password", "domain")},
         )
-        response = await call.agent.ask(Stub, "ListStorageSources", request)
+        response = await call.agent.ask(request)
         return [dict(zip(columns, (one.name, one.detail), strict=False)) for one in response.sources]
 
     return Operation(
@@ -51,8 +50,7 @@ def _create(type_: str, what: str, **options: Schema) -> Operation:
             add_storage=call.flag("add_storage"),
             options=as_settings(call.parameters, [name for name in options if call.has(name)]),
         )
-        response: pb.InitializeDisksResponse = await call.agent.ask(Stub, "InitializeDisks", request)
-        return response.task
+        return (await call.agent.ask(request)).task
 
     adding = flag("Also add it as a storage of this node", default=False)
     return Operation(
@@ -73,7 +71,7 @@ async def _list_disks(call: Call) -> Value:
         include_partitions=call.flag("include-partitions"),
         skip_smart=call.flag("skipsmart"),
     )
-    response = await call.agent.ask(Stub, "ListHostDisks", request)
+    response = await call.agent.ask(request)
     return [_disk_row(disk) for disk in response.disks if not (call.has("type") and disk.usage)]
 
 
@@ -95,7 +93,7 @@ def _disk_row(disk: pb.HostDisk) -> Value:
 def _pools(type_: str, what: str, result: Schema, respond: Callable[[Sequence[pb.HostPool]], Value]) -> Operation:
     async def handle(call: Call) -> Value:
         request = pb.ListHostPoolsRequest(node=node_resource(call.text("node")), type=type_)
-        return respond((await call.agent.ask(Stub, "ListHostPools", request)).pools)
+        return respond((await call.agent.ask(request)).pools)
 
     return Operation(
         method="GET",

@@ -10,7 +10,6 @@ from gateway.operation import Operation
 from gateway.schema import Kind, Schema, Value, flag, integer, many, record, text
 from kvorum.errors import NotFound
 from kvorum.v1 import notification_pb2 as pb
-from kvorum.v1.notification_pb2_grpc import NotificationServiceStub
 
 _ROOT = "/cluster/notifications"
 _MATCHER = "matcher"
@@ -64,10 +63,7 @@ SECRETS = frozenset({"password", "token", "secret"})
 
 
 async def entries(call: Call, *, brief: bool = False) -> pb.ListNotificationEntriesResponse:
-    answer: pb.ListNotificationEntriesResponse = await call.agent.ask(
-        NotificationServiceStub, "ListNotificationEntries", pb.ListNotificationEntriesRequest(brief=brief)
-    )
-    return answer
+    return await call.agent.ask(pb.ListNotificationEntriesRequest(brief=brief))
 
 
 async def list_targets(call: Call) -> Value:
@@ -98,7 +94,7 @@ async def show(call: Call, kind: str) -> Value:
 
 async def create(call: Call, kind: str) -> Value:
     request = pb.CreateNotificationEntryRequest(entry=_entry(call, kind), secrets=_options(call, kind, are_secret=True))
-    await call.agent.ask(NotificationServiceStub, "CreateNotificationEntry", request)
+    await call.agent.ask(request)
     return None
 
 
@@ -109,20 +105,20 @@ async def change(call: Call, kind: str) -> Value:
         delete_keys=[word for text_ in call.texts("delete") for word in text_.replace(",", " ").split()],
         expected_version=version_of(call.text("digest")),
     )
-    await call.agent.ask(NotificationServiceStub, "UpdateNotificationEntry", request)
+    await call.agent.ask(request)
     return None
 
 
 async def delete(call: Call, kind: str) -> Value:
     request = pb.DeleteNotificationEntryRequest(kind=kind, name=call.text("name"))
-    await call.agent.ask(NotificationServiceStub, "DeleteNotificationEntry", request)
+    await call.agent.ask(request)
     return None
 
 
 async def test(call: Call) -> Value:
     request = pb.TestNotificationTargetRequest(name=call.text("name"))
     try:
-        await call.agent.ask(NotificationServiceStub, "TestNotificationTarget", request, timeout_s=60.0)
+        await call.agent.ask(request, timeout_s=60.0)
     except NotFound:
         raise ApiError(500, f"target '{call.text('name')}' does not exist") from None
     return None

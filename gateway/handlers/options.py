@@ -17,7 +17,6 @@ from kvorum.config.properties import parse_properties, render_properties, split_
 from kvorum.errors import ConfigError, InvalidInput
 from kvorum.ids import node_resource
 from kvorum.v1 import options_pb2 as pb
-from kvorum.v1.options_pb2_grpc import OptionsServiceStub
 
 _FILES = {"datacenter": DATACENTER, "node": NODE}
 _CLUSTER_PARAMETERS, _NODE_PARAMETERS = option_parameters(DATACENTER.table), option_parameters(NODE.table)
@@ -64,20 +63,20 @@ def _update_fields(call: Call, parameters: dict[str, Schema]) -> dict[str, Any]:
 
 async def show_cluster(call: Call) -> Value:
     request = pb.GetClusterOptionsRequest(with_allowed_tags=True)
-    response = await call.agent.ask(OptionsServiceStub, "GetClusterOptions", request)
+    response = await call.agent.ask(request)
     settings = {key: _expanded(DATACENTER.options.get(key), value) for key, value in response.settings.items()}
     return settings | _state(response) | {"allowed-tags": list(response.allowed_tags)}
 
 
 async def update_cluster(call: Call) -> Value:
     request = pb.UpdateClusterOptionsRequest(**_update_fields(call, _CLUSTER_PARAMETERS))
-    await call.agent.ask(OptionsServiceStub, "UpdateClusterOptions", request)
+    await call.agent.ask(request)
     return None
 
 
 async def show_node(call: Call) -> Value:
     request = pb.GetNodeOptionsRequest(node=node_resource(call.text("node")))
-    response = await call.agent.ask(OptionsServiceStub, "GetNodeOptions", request)
+    response = await call.agent.ask(request)
     settings = {key: typed_value(NODE.options.get(key), value) for key, value in response.settings.items()}
     # Clients expect the account, and its name.
     if acme := _properties(NODE.options["acme"], response.settings.get("acme", "")):
@@ -91,7 +90,7 @@ async def update_node(call: Call) -> Value:
     request = pb.UpdateNodeOptionsRequest(
         node=node_resource(call.text("node")), **_update_fields(call, _NODE_PARAMETERS)
     )
-    await call.agent.ask(OptionsServiceStub, "UpdateNodeOptions", request)
+    await call.agent.ask(request)
     return None
 
 

@@ -17,9 +17,6 @@ from kvorum import __version__
 from kvorum.errors import KvorumError
 from kvorum.v1 import cluster_pb2, guest_pb2, metrics_pb2
 from kvorum.v1 import overview_pb2 as pb
-from kvorum.v1.cluster_pb2_grpc import ClusterServiceStub
-from kvorum.v1.metrics_pb2_grpc import MetricsServiceStub
-from kvorum.v1.overview_pb2_grpc import OverviewServiceStub
 
 Row = dict[str, Value]
 
@@ -44,7 +41,7 @@ async def resources(call: Call) -> Value:
 async def cluster_status(call: Call) -> Value:
     """Return the cluster row, then the nodes. Monitoring tools read the cluster name from the first row."""
     request = cluster_pb2.GetClusterStatusRequest()
-    status: cluster_pb2.GetClusterStatusResponse = await call.agent.ask(ClusterServiceStub, "GetClusterStatus", request)
+    status = await call.agent.ask(request)
     if not (status.cluster_name or status.nodes):
         # Clients recognise a node that is in no cluster by the missing cluster row, or by node ID 0.
         host = await setup_host(call)
@@ -90,7 +87,7 @@ async def nodes(call: Call) -> Value:
 async def _load_averages(call: Call, node: pb.NodeOverview) -> list[float]:
     request = metrics_pb2.GetLoadAverageRequest(name=node.node.name)
     try:
-        return list((await call.agent.ask(MetricsServiceStub, "GetLoadAverage", request, timeout_s=2)).averages)
+        return list((await call.agent.ask(request, timeout_s=2)).averages)
     except KvorumError:
         # For an unreachable or older node only the reported one-minute value is known, but clients expect three.
         return [node.load.load_average] * 3
@@ -165,8 +162,7 @@ async def _checked_storages(call: Call) -> list[pb.StorageOverview]:
 
 async def _ask(call: Call, *, node: str = "") -> pb.ListResourcesResponse:
     request = pb.ListResourcesRequest(node=f"nodes/{node}" if node else "")
-    answer: pb.ListResourcesResponse = await call.agent.ask(OverviewServiceStub, "ListResources", request)
-    return answer
+    return await call.agent.ask(request)
 
 
 async def _node(call: Call) -> pb.NodeOverview:

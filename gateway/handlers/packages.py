@@ -7,7 +7,6 @@ from gateway.rpc_operation import rpc_operation
 from gateway.schema import Schema, Value, flag, integer, many, record, text
 from kvorum.ids import node_resource
 from kvorum.v1 import system_pb2 as pb
-from kvorum.v1.system_pb2_grpc import SystemServiceStub
 
 _APT = "/nodes/{node}/apt"
 INDEX_KEYS = {_APT: "id"}
@@ -29,7 +28,7 @@ def _package(one: pb.SystemPackage) -> dict[str, Value]:
 
 async def _updates(call: Call) -> Value:
     request = pb.ListPackageUpdatesRequest(node=node_resource(call.text("node")))
-    response: pb.ListPackageUpdatesResponse = await call.agent.ask(SystemServiceStub, "ListPackageUpdates", request)
+    response = await call.agent.ask(request)
     # Monitoring tools count the rows as pending updates.
     return [
         _package(one) | {"Action": one.action, "Security": int(one.security), "NeedsReboot": int(one.needs_reboot)}
@@ -42,7 +41,7 @@ async def _refresh(call: Call) -> Value:
     request = pb.RefreshPackageListsRequest(
         node=node_resource(call.text("node")), quiet=call.flag("quiet"), notify=call.flag("notify")
     )
-    return str((await call.agent.ask(SystemServiceStub, "RefreshPackageLists", request)).task)
+    return (await call.agent.ask(request)).task
 
 
 def _versions(response: pb.ListPackageVersionsResponse) -> Value:
@@ -101,7 +100,7 @@ async def _change_repository(call: Call) -> Value:
         enabled=call.flag("enabled") if call.has("enabled") else None,
         digest=call.text("digest"),
     )
-    await call.agent.ask(SystemServiceStub, "UpdateAptRepository", request)
+    await call.agent.ask(request)
     return None
 
 

@@ -3,7 +3,7 @@
 from typing import Any
 
 from gateway.call import Call
-from gateway.handlers.guests import call_guest_rpc, find, operation
+from gateway.handlers.guests import find, operation
 from gateway.handlers.shared_parameters import NODE_PATH, STATES, TASK
 from gateway.operation import HandlingNode, Operation
 from gateway.rpc_operation import ask_guest, rpc_operation
@@ -13,10 +13,7 @@ from kvorum.errors import KvorumError
 from kvorum.ids import node_resource
 from kvorum.v1 import guest_pb2 as pb
 from kvorum.v1 import node_pb2, overview_pb2
-from kvorum.v1.node_pb2_grpc import NodeServiceStub
-from kvorum.v1.overview_pb2_grpc import OverviewServiceStub
 from kvorum.v1.vm_pb2 import HibernateVmRequest
-from kvorum.v1.vm_pb2_grpc import VmServiceStub
 
 _QMP = {pb.GUEST_STATE_RUNNING: "running", pb.GUEST_STATE_PAUSED: "paused", pb.GUEST_STATE_STOPPED: "stopped"}
 
@@ -24,9 +21,7 @@ _QMP = {pb.GUEST_STATE_RUNNING: "running", pb.GUEST_STATE_PAUSED: "paused", pb.G
 async def show_current(call: Call, kind: str) -> Value:
     """Return a guest's status. The power state is queried live; usage comes from the node's last report."""
     guest = await find(call, kind)
-    found: overview_pb2.ListResourcesResponse = await call.agent.ask(
-        OverviewServiceStub, "ListResources", overview_pb2.ListResourcesRequest(node=guest.node)
-    )
+    found = await call.agent.ask(overview_pb2.ListResourcesRequest(node=guest.node))
     load = next((one for one in found.guests if one.vmid == guest.vmid), overview_pb2.GuestOverview())
     is_running = guest.state in (pb.GUEST_STATE_RUNNING, pb.GUEST_STATE_PAUSED)
     row: dict[str, Value] = {
@@ -73,41 +68,35 @@ def _has_agent(guest: pb.Guest) -> bool:
 
 async def start(call: Call, kind: str) -> Value:
     call.refuse("machine")
-    answer: pb.StartGuestResponse = await call_guest_rpc(call, kind, "StartGuest", pb.StartGuestRequest())
-    return answer.task
+    return (await ask_guest(call, kind, pb.StartGuestRequest())).task
 
 
 async def stop(call: Call, kind: str) -> Value:
-    answer: pb.StopGuestResponse = await call_guest_rpc(call, kind, "StopGuest", pb.StopGuestRequest())
-    return answer.task
+    return (await ask_guest(call, kind, pb.StopGuestRequest())).task
 
 
 async def shut_down(call: Call, kind: str) -> Value:
     request = pb.ShutdownGuestRequest(timeout_seconds=call.integer("timeout"), force_stop=call.flag("forceStop"))
-    answer: pb.ShutdownGuestResponse = await call_guest_rpc(call, kind, "ShutdownGuest", request)
-    return answer.task
+    return (await ask_guest(call, kind, request)).task
 
 
 async def reset(call: Call, kind: str) -> Value:
-    answer: pb.ResetGuestResponse = await call_guest_rpc(call, kind, "ResetGuest", pb.ResetGuestRequest())
-    return answer.task
+    return (await ask_guest(call, kind, pb.ResetGuestRequest())).task
 
 
 async def suspend(call: Call, kind: str) -> Value:
     if call.flag("todisk"):
         request = HibernateVmRequest(storage=call.text("statestorage"))
-        return str((await ask_guest(call, kind, VmServiceStub, "HibernateVm", request)).task)
-    answer: pb.SuspendGuestResponse = await call_guest_rpc(call, kind, "SuspendGuest", pb.SuspendGuestRequest())
-    return answer.task
+        return (await ask_guest(call, kind, request)).task
+    return (await ask_guest(call, kind, pb.SuspendGuestRequest())).task
 
 
 async def resume(call: Call, kind: str) -> Value:
-    answer: pb.ResumeGuestResponse = await call_guest_rpc(call, kind, "ResumeGuest", pb.ResumeGuestRequest())
-    return answer.task
+    return (await ask_guest(call, kind, pb.ResumeGuestRequest())).task
 
 
 async def send_key(call: Call, kind: str) -> Value:
-    await call_guest_rpc(call, kind, "SendGuestKeys", pb.SendGuestKeysRequest(keys=call.text("key").split("-")))
+    await ask_guest(call, kind, pb.SendGuestKeysRequest(keys=call.text("key").split("-")))
     return None
 
 
@@ -115,7 +104,7 @@ async def shut_node_down(call: Call) -> Value:
     request = node_pb2.ShutdownNodeRequest(
         name=node_resource(call.text("node")), reboot=call.text("command") == "reboot"
     )
-    await call.agent.ask(NodeServiceStub, "ShutdownNode", request)
+    await call.agent.ask(request)
     return None
 
 

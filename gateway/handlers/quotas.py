@@ -6,7 +6,6 @@ from gateway.rpc_operation import rpc_operation
 from gateway.schema import NULL, Value, integer, many, record, text, words
 from kvorum.config.quotas import RESOURCES
 from kvorum.v1 import quota_pb2 as pb
-from kvorum.v1.quota_pb2_grpc import QuotaServiceStub
 
 
 def _row(quota: pb.PoolQuota) -> dict[str, Value]:
@@ -25,7 +24,7 @@ async def update_quota(call: Call) -> Value:
         limits={name: value for name, value in given.items() if value},
         delete_keys=[*call.words("delete"), *(name for name, value in given.items() if not value)],
     )
-    await call.agent.ask(QuotaServiceStub, "UpdatePoolQuota", request)
+    await call.agent.ask(request)
     return None
 
 

@@ -10,7 +10,6 @@ from gateway.rpc_operation import rpc_operation
 from gateway.schema import Value, integer, many, record, text, words
 from kvorum.config.backup import REALM_SYNC_JOB, REALM_SYNC_OPTIONS
 from kvorum.v1 import realm_sync_pb2 as pb
-from kvorum.v1.realm_sync_pb2_grpc import RealmSyncJobServiceStub as Stub
 
 _CHANGEABLE = {name: option for name, option in REALM_SYNC_OPTIONS.items() if not option.fixed}
 
@@ -31,7 +30,7 @@ def _rows(response: pb.ListRealmSyncJobsResponse) -> list[Value]:
 async def create(call: Call) -> None:
     options = option_values(call, _CHANGEABLE)
     request = pb.CreateRealmSyncJobRequest(id=call.text("id"), realm=call.text("realm"), options=options)
-    await call.agent.ask(Stub, "CreateRealmSyncJob", request)
+    await call.agent.ask(request)
 
 
 async def update(call: Call) -> None:
@@ -41,7 +40,7 @@ async def update(call: Call) -> None:
         delete_keys=call.words("delete"),
         expected_version=version_of(call.text("digest")),
     )
-    await call.agent.ask(Stub, "UpdateRealmSyncJob", request)
+    await call.agent.ask(request)
 
 
 _JOBS, _RPC = "/cluster/jobs/realm-sync", "RealmSyncJobService"

@@ -1,14 +1,10 @@
 """`/access/domains`: authentication realms."""
 
-from typing import Any
-
 from gateway.call import Call
 from gateway.handlers.shared_parameters import TASK, digest_of, version_of
 from gateway.operation import Operation
 from gateway.schema import NULL, Schema, Value, flag, integer, many, record, text, words
 from kvorum.v1 import access_pb2, realm_pb2
-from kvorum.v1.access_pb2_grpc import AccessServiceStub
-from kvorum.v1.realm_pb2_grpc import RealmServiceStub
 
 # Secrets are passed separately from the options, which users can read back.
 _SECRETS = ("password", "client-key")
@@ -29,7 +25,7 @@ _FLAGS = frozenset(
 
 async def list_realms(call: Call) -> Value:
     request = access_pb2.ListRealmsRequest()
-    answer: access_pb2.ListRealmsResponse = await call.agent.ask(AccessServiceStub, "ListRealms", request)
+    answer = await call.agent.ask(request)
     realms: list[Value] = []
     for realm in answer.realms:
         row: dict[str, Value] = {"realm": realm.name, "type": realm.type, "comment": realm.comment}
@@ -42,7 +38,7 @@ async def list_realms(call: Call) -> Value:
 
 
 async def show_realm(call: Call) -> Value:
-    answer = await _ask(call, "GetRealm", realm_pb2.GetRealmRequest(realm=call.text("realm")))
+    answer = await call.agent.ask(realm_pb2.GetRealmRequest(realm=call.text("realm")))
     options = {key: int(value == "1") if key in _FLAGS else value for key, value in answer.realm.options.items()}
     if (port := answer.realm.options.get("port", "")).isdecimal():
         options["port"] = int(port)
@@ -57,7 +53,7 @@ async def create_realm(call: Call) -> Value:
         secret=_secret(call),
         check_connection=call.flag("check-connection"),
     )
-    await _ask(call, "CreateRealm", request)
+    await call.agent.ask(request)
     return None
 
 
@@ -70,12 +66,12 @@ async def change_realm(call: Call) -> Value:
         check_connection=call.flag("check-connection"),
         expected_version=version_of(call.text("digest")),
     )
-    await _ask(call, "UpdateRealm", request)
+    await call.agent.ask(request)
     return None
 
 
 async def delete_realm(call: Call) -> Value:
-    await _ask(call, "DeleteRealm", realm_pb2.DeleteRealmRequest(realm=call.text("realm")))
+    await call.agent.ask(realm_pb2.DeleteRealmRequest(realm=call.text("realm")))
     return None
 
 
@@ -87,11 +83,7 @@ async def sync_realm(call: Call) -> Value:
         request.enable_new = call.flag("enable-new")
     if call.has("remove-vanished"):
         request.remove_vanished = call.text("remove-vanished")
-    return str((await _ask(call, "SyncRealm", request)).upid)
-
-
-async def _ask(call: Call, method: str, request: Any) -> Any:
-    return await call.agent.ask(RealmServiceStub, method, request)
+    return (await call.agent.ask(request)).upid
 
 
 def _options(call: Call) -> dict[str, str]:

@@ -8,7 +8,6 @@ from gateway.schema import Value, flag, integer, many, number, record, text, wor
 from kvorum.config.replication import COMMENT_MAX, FULL, JOB_ID, JOB_TYPE, LOCAL, no_such_job
 from kvorum.ids import node_resource
 from kvorum.v1 import replication_pb2 as pb
-from kvorum.v1.replication_pb2_grpc import ReplicationServiceStub as Stub
 
 
 def _row(job: pb.ReplicationJob) -> dict[str, Value]:
@@ -37,7 +36,7 @@ async def _list(call: Call, *, with_status: bool, node: str = "") -> pb.ListRepl
     request = pb.ListReplicationJobsRequest(
         id=call.text("id"), vmid=call.integer("guest"), node=node and node_resource(node), with_status=with_status
     )
-    response: pb.ListReplicationJobsResponse = await call.agent.ask(Stub, "ListReplicationJobs", request)
+    response = await call.agent.ask(request)
     if request.id and not response.jobs:
         raise no_such_job(request.id)
     return response
@@ -73,7 +72,7 @@ def _options(call: Call) -> dict[str, str]:
 
 async def create(call: Call) -> None:
     request = pb.CreateReplicationJobRequest(id=call.text("id"), options=_options(call))
-    await call.agent.ask(Stub, "CreateReplicationJob", request)
+    await call.agent.ask(request)
 
 
 async def update(call: Call) -> None:
@@ -83,17 +82,17 @@ async def update(call: Call) -> None:
         delete_keys=call.words("delete"),
         expected_version=version_of(call.text("digest")),
     )
-    await call.agent.ask(Stub, "UpdateReplicationJob", request)
+    await call.agent.ask(request)
 
 
 async def read_log(call: Call) -> Value:
-    lines = (await call.agent.ask(Stub, "GetReplicationLog", pb.GetReplicationLogRequest(id=call.text("id")))).lines
+    lines = (await call.agent.ask(pb.GetReplicationLogRequest(id=call.text("id")))).lines
     rows: list[Value] = [{"n": index, "t": line} for index, line in enumerate(lines, 1)]
     return rows[call.integer("start") :][: call.integer("limit") or None]
 
 
 async def run(call: Call) -> Value:
-    return str((await call.agent.ask(Stub, "RunReplicationJob", pb.RunReplicationJobRequest(id=call.text("id")))).task)
+    return (await call.agent.ask(pb.RunReplicationJobRequest(id=call.text("id")))).task
 
 
 _JOBS, _ON_NODE, _RPC = "/cluster/replication", "/nodes/{node}/replication", "ReplicationService"

@@ -7,9 +7,7 @@ from gateway.operation import Operation
 from gateway.rpc_operation import rpc_operation
 from gateway.schema import Value, integer, many, number, record, text
 from kvorum.v1.firewall_pb2 import ListFirewallRollbacksRequest
-from kvorum.v1.firewall_pb2_grpc import FirewallServiceStub
 from kvorum.v1.network_pb2 import ListNetworkRollbacksRequest
-from kvorum.v1.network_pb2_grpc import NetworkServiceStub
 
 _NAME = text("cluster, nodes/NODE, guests/VMID or vnets/VNET", max_length=80)
 
@@ -21,8 +19,8 @@ def _row(kind: str, name: str, one: Any, cause: str = "") -> Value:
 
 
 async def _list(call: Call) -> Value:
-    firewalls = await call.agent.ask(FirewallServiceStub, "ListFirewallRollbacks", ListFirewallRollbacksRequest())
-    networks = await call.agent.ask(NetworkServiceStub, "ListNetworkRollbacks", ListNetworkRollbacksRequest())
+    firewalls = await call.agent.ask(ListFirewallRollbacksRequest())
+    networks = await call.agent.ask(ListNetworkRollbacksRequest())
     return [
         *(_row("firewall", one.name, one) for one in firewalls.rollbacks),
         *(_row("network", one.node, one, "; ".join(one.messages)) for one in networks.rollbacks),

@@ -14,7 +14,6 @@ from kvorum.config.sdn import Name, dhcp_ranges
 from kvorum.errors import NotFound
 from kvorum.ids import node_resource
 from kvorum.v1 import sdn_pb2 as pb
-from kvorum.v1.sdn_pb2_grpc import SdnServiceStub
 
 _text, _flag, _integer = partial(text, optional=True), partial(flag, optional=True), partial(integer, optional=True)
 _SETTINGS: Mapping[str, dict[str, Schema]] = {
@@ -53,16 +52,8 @@ _LOCK = {"lock-token": _text("Token of the SDN lock, if it is held")}
 _FINISH = _LOCK | {"release-lock": _flag("Release the lock afterwards; default: 1")}
 
 
-async def _ask(call: Call, method: str, **fields: Any) -> Any:
-    return await call.agent.ask(SdnServiceStub, method, getattr(pb, f"{method}Request")(**fields))
-
-
-async def _edit(call: Call, method: str, **fields: Any) -> None:
-    await _ask(call, method, lock_token=call.text("lock-token"), **fields)
-
-
 async def _objects(kind: str, call: Call) -> dict[Name, pb.SdnObject]:
-    found = {Name.parse(one.name): one for one in (await _ask(call, "ListSdnObjects")).objects}
+    found = {Name.parse(one.name): one for one in (await call.agent.ask(pb.ListSdnObjectsRequest())).objects}
     return {name: one for name, one in found.items() if name.kind == kind and call.text("vnet") in ("", name.vnet)}
 
 
@@ -112,20 +103,31 @@ async def _get(kind: str, call: Call) -> Value:
 async def _create(kind: str, call: Call) -> None:
     parent = [await _name("vnet", call)] if kind == "subnet" else [call.text("zone")] if kind == "vnet" else []
     name = "/".join([*parent, call.text(kind)])
-    await _edit(call, "CreateSdnObject", name=name, settings=changes(call, _SETTINGS[kind]))
+    await call.agent.ask(
+        pb.CreateSdnObjectRequest(
+            lock_token=call.text("lock-token"), name=name, settings=changes(call, _SETTINGS[kind])
+        )
+    )
 
 
 async def _update(kind: str, call: Call) -> None:
     settings, version = changes(call, _SETTINGS[kind]), version_of(call.text("digest"))
-    await _edit(call, "UpdateSdnObject", name=await _name(kind, call), settings=settings, expected_version=version)
+    await call.agent.ask(
+        pb.UpdateSdnObjectRequest(
+            lock_token=call.text("lock-token"),
+            name=await _name(kind, call),
+            settings=settings,
+            expected_version=version,
+        )
+    )
 
 
 async def _delete(kind: str, call: Call) -> None:
-    await _edit(call, "DeleteSdnObject", name=await _name(kind, call))
+    await call.agent.ask(pb.DeleteSdnObjectRequest(lock_token=call.text("lock-token"), name=await _name(kind, call)))
 
 
 async def _ipams(call: Call) -> Value:
-    await _ask(call, "ListSdnObjects")
+    await call.agent.ask(pb.ListSdnObjectsRequest())
     return [{"ipam": "pve", "type": "pve"}] if call.text("type") in ("", "pve") else []
 
 
@@ -133,13 +135,15 @@ async def _addresses(call: Call) -> Value:
     return [
         {**_place(one.name), "subnet": one.subnet, "ip": one.ip}
         | {key: value for key, value in (("mac", one.mac.upper()), ("vmid", str(one.vmid or ""))) if value}
-        for one in (await _ask(call, "ListSdnAddresses")).addresses
+        for one in (await call.agent.ask(pb.ListSdnAddressesRequest())).addresses
     ]
 
 
-async def _change_address(method: str, call: Call) -> None:
-    fields = {name: call.parameters[name] for name in ("ip", "mac", "vmid") if call.has(name)}
-    await _ask(call, method, name=f"{call.text('zone')}/{call.text('vnet')}", **fields)
+async def _change_address(
+    request_type: type[pb.ReserveSdnAddressRequest | pb.ReleaseSdnAddressRequest], call: Call
+) -> None:
+    fields: dict[str, Any] = {name: call.parameters[name] for name in ("ip", "mac", "vmid") if call.has(name)}
+    await call.agent.ask(request_type(name=f"{call.text('zone')}/{call.text('vnet')}", **fields))
 
 
 def _place(name: str) -> dict[str, Value]:
@@ -150,7 +154,9 @@ def _place(name: str) -> dict[str, Value]:
 async def _vnet_status(call: Call) -> list[Any]:
     if call.has("zone"):
         await call.require(f"/sdn/zones/{call.text('zone')}", "SDN.Audit")
-    response = await _ask(call, "GetSdnStatus", node=node_resource(call.text("node")) if call.has("node") else "")
+    response = await call.agent.ask(
+        pb.GetSdnStatusRequest(node=node_resource(call.text("node")) if call.has("node") else "")
+    )
     rows = [
         {**_place(one.name), "node": one.node, "status": "error" if one.error else "available", "statusmsg": one.error}
         for one in response.vnets
@@ -199,7 +205,8 @@ def _collection(kind: str, path: str, parent: dict[str, Schema]) -> Iterator[Ope
 _IPS = "/cluster/sdn/vnets/{vnet}/ips"
 _ADDRESS = _VNET | {"zone": text("Zone"), "ip": text("IP address"), "mac": _text("MAC address")}
 _STATUS = _texts("node", "zone", "vnet", "status", "statusmsg")
-_reserve, _release = partial(_change_address, "ReserveSdnAddress"), partial(_change_address, "ReleaseSdnAddress")
+_reserve = partial(_change_address, pb.ReserveSdnAddressRequest)
+_release = partial(_change_address, pb.ReleaseSdnAddressRequest)
 
 OPERATIONS = (
     *_collection("zone", "/cluster/sdn/zones", {}),

@@ -5,12 +5,11 @@ from gateway.handlers.shared_parameters import name_of
 from gateway.operation import Operation
 from gateway.schema import NULL, Value, flag, integer, many, record, text
 from kvorum.v1 import access_pb2 as pb
-from kvorum.v1.access_pb2_grpc import AccessServiceStub
 
 
 async def list_sessions(call: Call) -> Value:
     request = pb.ListUserSessionsRequest()
-    answer: pb.ListUserSessionsResponse = await call.agent.ask(AccessServiceStub, "ListUserSessions", request)
+    answer = await call.agent.ask(request)
     rows: list[Value] = []
     for one in answer.sessions:
         row: dict[str, Value] = {
@@ -29,7 +28,7 @@ async def list_sessions(call: Call) -> Value:
 
 async def end_session(call: Call) -> Value:
     request = pb.EndUserSessionRequest(user=call.text("userid"), session=call.text("session"))
-    await call.agent.ask(AccessServiceStub, "EndUserSession", request)
+    await call.agent.ask(request)
     return None
 
 

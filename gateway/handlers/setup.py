@@ -4,7 +4,6 @@ Both requests return when they are done instead of starting a task, because succ
 """
 
 from collections.abc import Mapping
-from typing import Any
 
 from gateway.call import Call
 from gateway.errors import ApiError, invalid_parameters
@@ -14,8 +13,6 @@ from gateway.schema import Value, flag, integer, many, record, text
 from kvorum.cluster_links import MAX_NUMBER, normalize
 from kvorum.errors import InvalidInput, KvorumError
 from kvorum.v1 import cluster_pb2, setup_pb2
-from kvorum.v1.cluster_pb2_grpc import ClusterServiceStub
-from kvorum.v1.setup_pb2_grpc import SetupServiceStub
 
 # With the login at the peer, this stays below the gateway's limit for a response.
 TIMEOUT_S = 95.0
@@ -28,10 +25,7 @@ _JOIN_FIELDS = {"address": "hostname", "local_address": "link0", "node_name": "n
 
 async def setup_host(call: Call) -> setup_pb2.GetSetupHostResponse:
     """Return the facts about this host. Raises KvorumError unless the caller is root and the node is in no cluster."""
-    host: setup_pb2.GetSetupHostResponse = await call.agent.ask(
-        SetupServiceStub, "GetSetupHost", setup_pb2.GetSetupHostRequest()
-    )
-    return host
+    return await call.agent.ask(setup_pb2.GetSetupHostRequest())
 
 
 async def create(call: Call) -> Value:
@@ -40,7 +34,7 @@ async def create(call: Call) -> Value:
     request = cluster_pb2.BootstrapClusterRequest(
         cluster_name=call.text("clustername").strip(), address=links.pop(0, ""), links=links
     )
-    await _set_up(call, "BootstrapCluster", request, _CREATE_FIELDS)
+    await _set_up(call, request, _CREATE_FIELDS)
     return None
 
 
@@ -61,7 +55,7 @@ async def join(call: Call) -> Value:
         witness=call.flag("witness"),
         links=links,
     )
-    await _set_up(call, "JoinCluster", request, _JOIN_FIELDS)
+    await _set_up(call, request, _JOIN_FIELDS)
     return None
 
 
@@ -99,10 +93,14 @@ def _links(call: Call) -> dict[int, str]:
     return links
 
 
-async def _set_up(call: Call, method: str, request: Any, parameters: Mapping[str, str]) -> None:
+async def _set_up(
+    call: Call,
+    request: cluster_pb2.BootstrapClusterRequest | cluster_pb2.JoinClusterRequest,
+    parameters: Mapping[str, str],
+) -> None:
     """Call the RPC, and report an error about one of its fields at the matching parameter."""
     try:
-        await call.agent.ask(ClusterServiceStub, method, request, timeout_s=TIMEOUT_S)
+        await call.agent.ask(request, timeout_s=TIMEOUT_S)
     except KvorumError as error:
         field = error.details.get("field", "")
         problem = f"{error.message}; {error.remedy}" if error.remedy else error.message
@@ -117,7 +115,7 @@ async def _set_up(call: Call, method: str, request: Any, parameters: Mapping[str
 
 
 async def state(call: Call) -> Value:
-    answer = await call.agent.ask(SetupServiceStub, "GetSetupState", setup_pb2.GetSetupStateRequest())
+    answer = await call.agent.ask(setup_pb2.GetSetupStateRequest())
     return {"needed": int(answer.needed), "fingerprint": answer.fingerprint}
 
 

@@ -8,7 +8,6 @@ from gateway.rpc_operation import ask_guest, rpc_operation
 from gateway.schema import Value, flag, integer, many, record, text
 from kvorum.v1 import guest_pb2
 from kvorum.v1 import snapshot_pb2 as pb
-from kvorum.v1.snapshot_pb2_grpc import SnapshotServiceStub
 
 _NAME = {"snapname": text("Snapshot name", max_length=40)}
 _DESCRIBED = {**_NAME, "description": text(optional=True)}
@@ -26,9 +25,7 @@ _ROW = record(
 
 async def list_snapshots(call: Call, kind: str) -> Value:
     """List the snapshots, followed by `current`, which represents the guest's present state."""
-    found: pb.ListSnapshotsResponse = await ask_guest(
-        call, kind, SnapshotServiceStub, "ListSnapshots", pb.ListSnapshotsRequest()
-    )
+    found = await ask_guest(call, kind, pb.ListSnapshotsRequest())
     guest = await find(call, kind)
     rows: list[dict[str, Value]] = [
         {

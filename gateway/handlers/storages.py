@@ -1,7 +1,6 @@
 """`/storage`: the cluster's storage definitions in storage.cfg."""
 
 from dataclasses import replace
-from typing import Any
 
 from gateway.call import Call
 from gateway.handlers.shared_parameters import DIGEST, STORAGE, digest_of, version_of
@@ -12,25 +11,24 @@ from gateway.schema import NULL, Schema, Value, many, record, text, words
 from kvorum.config.options import Option
 from kvorum.config.options.storage import STORAGE_SCHEMAS, STORAGE_SECRETS, UNSUPPORTED_TYPES
 from kvorum.v1 import storage_pb2 as pb
-from kvorum.v1.storage_pb2_grpc import StorageServiceStub
 
 _TYPES = sorted((*STORAGE_SCHEMAS, *UNSUPPORTED_TYPES))
 _FLAGS = {name for schema in STORAGE_SCHEMAS.values() for name, one in schema.options.items() if one.type == "boolean"}
 
 
 async def show_all(call: Call) -> Value:
-    answer: pb.ListStoragesResponse = await _ask(call, "ListStorages", pb.ListStoragesRequest(type=call.text("type")))
+    answer = await call.agent.ask(pb.ListStoragesRequest(type=call.text("type")))
     return [_row(storage, answer.version) for storage in answer.storages]
 
 
 async def show(call: Call) -> Value:
-    answer: pb.GetStorageResponse = await _ask(call, "GetStorage", pb.GetStorageRequest(storage=call.text("storage")))
+    answer = await call.agent.ask(pb.GetStorageRequest(storage=call.text("storage")))
     return _row(answer.storage, answer.version)
 
 
 async def create(call: Call) -> Value:
     request = pb.CreateStorageRequest(storage=call.text("storage"), type=call.text("type"), options=_options(call))
-    answer: pb.CreateStorageResponse = await _ask(call, "CreateStorage", request)
+    answer = await call.agent.ask(request)
     caution: dict[str, Value] = {"caution": answer.storage.caution} if answer.storage.caution else {}
     return {"storage": answer.storage.storage, "type": answer.storage.type, **caution}
 
@@ -42,12 +40,12 @@ async def change(call: Call) -> Value:
         delete_keys=[*call.words("delete"), *_empty(call)],
         expected_version=version_of(call.text("digest")),
     )
-    answer: pb.UpdateStorageResponse = await _ask(call, "UpdateStorage", request)
+    answer = await call.agent.ask(request)
     return {"storage": answer.storage.storage, "type": answer.storage.type}
 
 
 async def delete(call: Call) -> Value:
-    await _ask(call, "DeleteStorage", pb.DeleteStorageRequest(storage=call.text("storage")))
+    await call.agent.ask(pb.DeleteStorageRequest(storage=call.text("storage")))
     return None
 
 
@@ -60,10 +58,6 @@ async def list_types(_call: Call) -> Value:
         }
         for name, schema in STORAGE_SCHEMAS.items()
     ]
-
-
-async def _ask(call: Call, method: str, request: Any) -> Any:
-    return await call.agent.ask(StorageServiceStub, method, request)
 
 
 def _empty(call: Call) -> list[str]:

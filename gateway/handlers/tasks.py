@@ -1,7 +1,5 @@
 """`/cluster/tasks` and `/nodes/{node}/tasks`: task lists, status, logs and cancellation."""
 
-from typing import Any
-
 from google.protobuf.timestamp_pb2 import Timestamp
 
 from gateway.call import Call
@@ -13,7 +11,6 @@ from gateway.schema import NULL, Schema, Value, flag, integer, many, number, rec
 from kvorum.errors import InvalidInput
 from kvorum.upid import Upid
 from kvorum.v1 import task_pb2 as pb
-from kvorum.v1.task_pb2_grpc import TaskServiceStub
 
 RECENT = 100
 LOG_MAX = 5000
@@ -26,7 +23,7 @@ _OUTCOMES = {
 
 
 async def recent(call: Call) -> Value:
-    answer = await _ask(call, "ListTasks", pb.ListTasksRequest(page_size=RECENT))
+    answer = await call.agent.ask(pb.ListTasksRequest(page_size=RECENT))
     return [_row(task) for task in answer.tasks]
 
 
@@ -51,19 +48,19 @@ async def list_node_tasks(call: Call) -> Value:
         since=_timestamp(call, "since"),
         until=_timestamp(call, "until"),
     )
-    answer = await _ask(call, "ListTasks", request)
+    answer = await call.agent.ask(request)
     return Listing([_row(task) for task in answer.tasks], answer.total_size)
 
 
 async def status(call: Call) -> Value:
-    answer = await _ask(call, "GetTask", pb.GetTaskRequest(upid=_upid(call)))
+    answer = await call.agent.ask(pb.GetTaskRequest(upid=_upid(call)))
     return _base_fields(answer.task) | task_status(answer.task)
 
 
 async def log(call: Call) -> Value:
     limit = call.integer("limit") or LOG_MAX
     request = pb.GetTaskLogRequest(upid=_upid(call), start=call.integer("start"), limit=min(limit, LOG_MAX))
-    answer = await _ask(call, "GetTaskLog", request)
+    answer = await call.agent.ask(request)
     if not answer.lines:
         # Clients read the first line without checking that it exists.
         return Listing([{"n": 1, "t": "no content"}], answer.total_size)
@@ -71,7 +68,7 @@ async def log(call: Call) -> Value:
 
 
 async def stop(call: Call) -> Value:
-    await _ask(call, "CancelTask", pb.CancelTaskRequest(upid=_upid(call)))
+    await call.agent.ask(pb.CancelTaskRequest(upid=_upid(call)))
     return None
 
 
@@ -91,10 +88,6 @@ def _upid(call: Call) -> str:
     if node != call.text("node"):
         raise ApiError(500, f"no such task: it does not exist on node '{call.text('node')}'")
     return upid
-
-
-async def _ask(call: Call, method: str, request: Any) -> Any:
-    return await call.agent.ask(TaskServiceStub, method, request)
 
 
 def _timestamp(call: Call, name: str) -> Timestamp | None:

@@ -1,19 +1,16 @@
 """`/access/tfa`: second factors (TOTP, WebAuthn and recovery codes) in Proxmox VE's API format."""
 
-from typing import Any
-
 from gateway.call import Call
 from gateway.errors import ApiError, invalid_parameters
 from gateway.operation import Operation
 from gateway.schema import NULL, Schema, Value, flag, integer, many, record, text
 from kvorum.v1 import access_pb2 as pb
-from kvorum.v1.access_pb2_grpc import AccessServiceStub
 
 _KINDS = ("totp", "u2f", "webauthn", "recovery", "yubico")
 
 
 async def list_all(call: Call) -> Value:
-    answer = await _ask(call, "ListAllSecondFactors", pb.ListAllSecondFactorsRequest())
+    answer = await call.agent.ask(pb.ListAllSecondFactorsRequest())
     return [{"userid": user.user, "entries": [_row(one) for one in user.factors]} for user in answer.users]
 
 
@@ -45,19 +42,19 @@ async def add_factor(call: Call) -> Value:
             code=call.text("value"),
             description=call.text("description"),
         )
-        return {"id": (await _ask(call, "AddTotp", totp)).id}
+        return {"id": (await call.agent.ask(totp)).id}
     if kind == "recovery":
-        codes = (await _ask(call, "AddRecoveryCodes", pb.AddRecoveryCodesRequest(user=user, password=password))).codes
+        codes = (await call.agent.ask(pb.AddRecoveryCodesRequest(user=user, password=password))).codes
         return {"id": "recovery", "recovery": list(codes)}
     if kind != "webauthn":
         raise ApiError(501, f"second factors of type '{kind}' are not implemented here")
     if not call.has("value"):
-        asked = await _ask(call, "BeginWebAuthn", pb.BeginWebAuthnRequest(user=user, password=password))
+        asked = await call.agent.ask(pb.BeginWebAuthnRequest(user=user, password=password))
         return {"id": "", "challenge": asked.options}
     request = pb.AddWebAuthnRequest(
         user=user, password=password, credential=call.text("value"), description=call.text("description")
     )
-    return {"id": (await _ask(call, "AddWebAuthn", request)).id}
+    return {"id": (await call.agent.ask(request)).id}
 
 
 async def change_factor(call: Call) -> Value:
@@ -66,13 +63,13 @@ async def change_factor(call: Call) -> Value:
         request.description = call.text("description")
     if call.has("enable"):
         request.enabled = call.flag("enable")
-    await _ask(call, "UpdateSecondFactor", request)
+    await call.agent.ask(request)
     return None
 
 
 async def remove_factor(call: Call) -> Value:
     request = pb.RemoveSecondFactorRequest(user=call.text("userid"), password=_own_password(call), id=call.text("id"))
-    await _ask(call, "RemoveSecondFactor", request)
+    await call.agent.ask(request)
     return None
 
 
@@ -85,12 +82,7 @@ async def kinds_of_user(call: Call) -> Value:
 
 
 async def _factors(call: Call) -> list[pb.SecondFactor]:
-    answer = await _ask(call, "ListSecondFactors", pb.ListSecondFactorsRequest(user=call.text("userid")))
-    return list(answer.factors)
-
-
-async def _ask(call: Call, method: str, request: Any) -> Any:
-    return await call.agent.ask(AccessServiceStub, method, request)
+    return list((await call.agent.ask(pb.ListSecondFactorsRequest(user=call.text("userid")))).factors)
 
 
 def _row(one: pb.SecondFactor) -> dict[str, Value]:

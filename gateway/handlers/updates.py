@@ -8,7 +8,6 @@ from gateway.operation import Operation
 from gateway.rpc_operation import rpc_operation
 from gateway.schema import Value, flag, integer, text, words
 from kvorum.v1 import update_pb2 as pb
-from kvorum.v1.update_pb2_grpc import UpdateServiceStub
 
 # Every node asks apt and checks its guests.
 _PLAN_TIMEOUT_S = 120.0
@@ -37,16 +36,12 @@ def _arguments(call: Call) -> dict[str, Any]:
 
 async def _plan(call: Call) -> Value:
     request = pb.PlanClusterUpdateRequest(**_arguments(call))
-    return message_value(
-        await call.agent.ask(UpdateServiceStub, "PlanClusterUpdate", request, timeout_s=_PLAN_TIMEOUT_S)
-    )
+    return message_value(await call.agent.ask(request, timeout_s=_PLAN_TIMEOUT_S))
 
 
 async def _start(call: Call) -> Value:
     request = pb.StartClusterUpdateRequest(**_arguments(call))
-    return message_value(
-        await call.agent.ask(UpdateServiceStub, "StartClusterUpdate", request, timeout_s=_PLAN_TIMEOUT_S)
-    )
+    return message_value(await call.agent.ask(request, timeout_s=_PLAN_TIMEOUT_S))
 
 
 OPERATIONS = (

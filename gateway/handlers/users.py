@@ -10,8 +10,6 @@ from gateway.operation import Operation
 from gateway.schema import NULL, Schema, Value, flag, integer, many, record, text, words
 from kvorum.v1 import access_pb2 as pb
 from kvorum.v1 import overview_pb2
-from kvorum.v1.access_pb2_grpc import AccessServiceStub
-from kvorum.v1.overview_pb2_grpc import OverviewServiceStub
 
 Row = dict[str, Value]
 
@@ -20,7 +18,7 @@ _USER_FIELDS = {"comment": "comment", "email": "email", "firstname": "first_name
 
 
 async def list_users(call: Call) -> Value:
-    users = (await _ask(call, "ListUsers", pb.ListUsersRequest())).users
+    users = (await call.agent.ask(pb.ListUsersRequest())).users
     rows: list[Value] = []
     for user in users:
         if call.has("enabled") and user.enabled != call.flag("enabled"):
@@ -33,7 +31,7 @@ async def list_users(call: Call) -> Value:
 
 
 async def show_user(call: Call) -> Value:
-    user = (await _ask(call, "GetUser", pb.GetUserRequest(user=call.text("userid")))).user
+    user = (await call.agent.ask(pb.GetUserRequest(user=call.text("userid")))).user
     tokens = {_name_of(token.token): _without_name(_token(token)) for token in user.tokens}
     return {**_user(user), "groups": list(user.groups), "tokens": tokens}
 
@@ -49,7 +47,7 @@ async def create_user(call: Call) -> Value:
     request = pb.CreateUserRequest(
         user=call.text("userid"), password=call.text("password"), groups=call.words("groups"), **_user_fields(call)
     )
-    await _ask(call, "CreateUser", request)
+    await call.agent.ask(request)
     return None
 
 
@@ -60,12 +58,12 @@ async def change_user(call: Call) -> Value:
         request.groups.extend(call.words("groups"))
         request.add_groups = call.flag("append")
         request.set_groups = not call.flag("append")
-    await _ask(call, "UpdateUser", request)
+    await call.agent.ask(request)
     return None
 
 
 async def delete_user(call: Call) -> Value:
-    await _ask(call, "DeleteUser", pb.DeleteUserRequest(user=call.text("userid")))
+    await call.agent.ask(pb.DeleteUserRequest(user=call.text("userid")))
     return None
 
 
@@ -75,17 +73,17 @@ async def set_password(call: Call) -> Value:
         password=call.text("password"),
         confirmation_password=call.text("confirmation-password"),
     )
-    await _ask(call, "SetPassword", request)
+    await call.agent.ask(request)
     return None
 
 
 async def list_tokens(call: Call) -> Value:
-    answer = await _ask(call, "ListTokens", pb.ListTokensRequest(user=call.text("userid")))
+    answer = await call.agent.ask(pb.ListTokensRequest(user=call.text("userid")))
     return [_token(token) for token in answer.tokens]
 
 
 async def show_token(call: Call) -> Value:
-    answer = await _ask(call, "ListTokens", pb.ListTokensRequest(user=call.text("userid")))
+    answer = await call.agent.ask(pb.ListTokensRequest(user=call.text("userid")))
     for token in answer.tokens:
         if _name_of(token.token) == call.text("tokenid"):
             return _without_name(_token(token))
@@ -98,7 +96,7 @@ async def create_token(call: Call) -> Value:
         request.expires = call.integer("expire")
     if call.has("comment"):
         request.comment = call.text("comment")
-    answer = await _ask(call, "CreateToken", request)
+    answer = await call.agent.ask(request)
     return {"full-tokenid": answer.token.token, "value": answer.secret, "info": _without_name(_token(answer.token))}
 
 
@@ -115,18 +113,18 @@ async def change_token(call: Call) -> Value:
             request.comment = ""
         elif name == "expire":
             request.expires = 0
-    answer = await _ask(call, "UpdateToken", request)
+    answer = await call.agent.ask(request)
     row = _without_name(_token(answer.token))
     return row | {"full-tokenid": answer.token.token, "value": answer.secret} if answer.secret else row
 
 
 async def delete_token(call: Call) -> Value:
-    await _ask(call, "DeleteToken", pb.DeleteTokenRequest(token=_full_token_id(call)))
+    await call.agent.ask(pb.DeleteTokenRequest(token=_full_token_id(call)))
     return None
 
 
 async def list_groups(call: Call) -> Value:
-    answer = await _ask(call, "ListGroups", pb.ListGroupsRequest())
+    answer = await call.agent.ask(pb.ListGroupsRequest())
     return [
         {"groupid": group.group, "comment": group.comment, "users": ",".join(group.members)} for group in answer.groups
     ]
@@ -134,7 +132,7 @@ async def list_groups(call: Call) -> Value:
 
 async def show_group(call: Call) -> Value:
     await call.require("/access/groups", "Sys.Audit", "Group.Allocate")
-    answer = await _ask(call, "ListGroups", pb.ListGroupsRequest())
+    answer = await call.agent.ask(pb.ListGroupsRequest())
     for group in answer.groups:
         if group.group == call.text("groupid"):
             return {"comment": group.comment, "members": list(group.members)}
@@ -142,7 +140,7 @@ async def show_group(call: Call) -> Value:
 
 
 async def create_group(call: Call) -> Value:
-    await _ask(call, "CreateGroup", pb.CreateGroupRequest(group=call.text("groupid"), comment=call.text("comment")))
+    await call.agent.ask(pb.CreateGroupRequest(group=call.text("groupid"), comment=call.text("comment")))
     return None
 
 
@@ -150,17 +148,17 @@ async def change_group(call: Call) -> Value:
     request = pb.UpdateGroupRequest(group=call.text("groupid"))
     if call.has("comment"):
         request.comment = call.text("comment")
-    await _ask(call, "UpdateGroup", request)
+    await call.agent.ask(request)
     return None
 
 
 async def delete_group(call: Call) -> Value:
-    await _ask(call, "DeleteGroup", pb.DeleteGroupRequest(group=call.text("groupid")))
+    await call.agent.ask(pb.DeleteGroupRequest(group=call.text("groupid")))
     return None
 
 
 async def list_roles(call: Call) -> Value:
-    answer = await _ask(call, "ListRoles", pb.ListRolesRequest())
+    answer = await call.agent.ask(pb.ListRolesRequest())
     return [
         {"roleid": role.role, "privs": ",".join(role.privileges), "special": int(role.built_in)}
         for role in answer.roles
@@ -168,7 +166,7 @@ async def list_roles(call: Call) -> Value:
 
 
 async def show_role(call: Call) -> Value:
-    answer = await _ask(call, "ListRoles", pb.ListRolesRequest())
+    answer = await call.agent.ask(pb.ListRolesRequest())
     for role in answer.roles:
         if role.role == call.text("roleid"):
             return dict.fromkeys(role.privileges, 1)
@@ -176,23 +174,23 @@ async def show_role(call: Call) -> Value:
 
 
 async def create_role(call: Call) -> Value:
-    await _ask(call, "CreateRole", pb.CreateRoleRequest(role=call.text("roleid"), privileges=call.words("privs")))
+    await call.agent.ask(pb.CreateRoleRequest(role=call.text("roleid"), privileges=call.words("privs")))
     return None
 
 
 async def change_role(call: Call) -> Value:
     request = pb.UpdateRoleRequest(role=call.text("roleid"), privileges=call.words("privs"), add=call.flag("append"))
-    await _ask(call, "UpdateRole", request)
+    await call.agent.ask(request)
     return None
 
 
 async def delete_role(call: Call) -> Value:
-    await _ask(call, "DeleteRole", pb.DeleteRoleRequest(role=call.text("roleid")))
+    await call.agent.ask(pb.DeleteRoleRequest(role=call.text("roleid")))
     return None
 
 
 async def list_acl(call: Call) -> Value:
-    answer = await _ask(call, "ListAcl", pb.ListAclRequest())
+    answer = await call.agent.ask(pb.ListAclRequest())
     return [
         {
             "path": entry.path,
@@ -216,7 +214,7 @@ async def change_acl(call: Call) -> Value:
         propagate=call.flag("propagate"),
         delete=call.flag("delete"),
     )
-    await _ask(call, "UpdateAcl", request)
+    await call.agent.ask(request)
     return None
 
 
@@ -224,7 +222,7 @@ async def list_pools(call: Call) -> Value:
     """List pools. With `poolid`, return a one-item list with that pool and its members."""
     if call.has("poolid"):
         return [{"poolid": call.text("poolid"), **await _pool(call)}]
-    answer = await _ask(call, "ListPools", pb.ListPoolsRequest())
+    answer = await call.agent.ask(pb.ListPoolsRequest())
     return [{"poolid": pool.pool, "comment": pool.comment} for pool in answer.pools]
 
 
@@ -234,7 +232,7 @@ async def show_pool(call: Call) -> Value:
 
 
 async def create_pool(call: Call) -> Value:
-    await _ask(call, "CreatePool", pb.CreatePoolRequest(pool=call.text("poolid"), comment=call.text("comment")))
+    await call.agent.ask(pb.CreatePoolRequest(pool=call.text("poolid"), comment=call.text("comment")))
     return None
 
 
@@ -251,23 +249,21 @@ async def change_pool(call: Call) -> Value:
     )
     if call.has("comment"):
         request.comment = call.text("comment")
-    await _ask(call, "UpdatePool", request)
+    await call.agent.ask(request)
     return None
 
 
 async def delete_pool(call: Call) -> Value:
-    await _ask(call, "DeletePool", pb.DeletePoolRequest(pool=call.text("poolid")))
+    await call.agent.ask(pb.DeletePoolRequest(pool=call.text("poolid")))
     return None
 
 
 async def _pool(call: Call) -> Row:
-    answer = await _ask(call, "ListPools", pb.ListPoolsRequest(pool=call.text("poolid")))
+    answer = await call.agent.ask(pb.ListPoolsRequest(pool=call.text("poolid")))
     if not answer.pools:
         raise ApiError(500, f"pool '{call.text('poolid')}' does not exist")
     pool, wanted = answer.pools[0], call.text("type")
-    seen: overview_pb2.ListResourcesResponse = await call.agent.ask(
-        OverviewServiceStub, "ListResources", overview_pb2.ListResourcesRequest()
-    )
+    seen = await call.agent.ask(overview_pb2.ListResourcesRequest())
     members: list[Value] = []
     for guest in seen.guests:
         kind = TYPES[guest.kind]
@@ -283,10 +279,6 @@ async def _pool(call: Call) -> Row:
                 {"id": f"storage/{node}/{one.storage}", "type": "storage", "storage": one.storage, "node": node}
             )
     return {"comment": pool.comment, "members": members}
-
-
-async def _ask(call: Call, method: str, request: Any) -> Any:
-    return await call.agent.ask(AccessServiceStub, method, request)
 
 
 def _user_fields(call: Call) -> dict[str, Any]:

@@ -7,7 +7,6 @@ from gateway.operation import HandlingNode, Operation
 from gateway.schema import Value, text
 from kvorum.ids import node_resource
 from kvorum.v1 import volume_copy_pb2 as pb
-from kvorum.v1.volume_copy_pb2_grpc import VolumeCopyServiceStub
 
 
 async def copy(call: Call) -> Value:
@@ -20,8 +19,7 @@ async def copy(call: Call) -> Value:
         target=target,
         target_node=call.text("target_node") and node_resource(call.text("target_node")),
     )
-    answer: pb.CopyVolumeResponse = await call.agent.ask(VolumeCopyServiceStub, "CopyVolume", request)
-    return answer.task
+    return (await call.agent.ask(request)).task
 
 
 def _volid(call: Call, name: str) -> str:

@@ -2,7 +2,6 @@
 
 from collections.abc import AsyncIterator
 from contextlib import aclosing, suppress
-from typing import Any
 
 from gateway.call import Call
 from gateway.envelope import Download
@@ -14,8 +13,6 @@ from kvorum.errors import NotFound, PermissionDenied, Timeout
 from kvorum.ids import node_resource
 from kvorum.v1 import task_pb2
 from kvorum.v1 import volume_pb2 as pb
-from kvorum.v1.task_pb2_grpc import TaskServiceStub
-from kvorum.v1.volume_pb2_grpc import VolumeServiceStub
 
 # A size without a unit is in KiB.
 _UNITS = {"": 1024, "M": 1024**2, "G": 1024**3}
@@ -27,7 +24,7 @@ async def show_all(call: Call) -> Value:
         node=_node(call), storage=call.text("storage"), content=call.text("content"), vmid=call.integer("vmid")
     )
     try:
-        answer: pb.ListVolumesResponse = await _ask(call, "ListVolumes", request)
+        answer = await call.agent.ask(request)
     except NotFound:
         raise ApiError(500, f"storage '{call.text('storage')}' does not exist") from None
     return [_row(volume) | {"volid": volume.volid, "content": volume.content} for volume in answer.volumes]
@@ -35,7 +32,7 @@ async def show_all(call: Call) -> Value:
 
 async def show(call: Call) -> Value:
     request = pb.GetVolumeRequest(node=_node(call), volid=_volid(call))
-    answer: pb.GetVolumeResponse = await _ask(call, "GetVolume", request)
+    answer = await call.agent.ask(request)
     row = _row(answer.volume)
     row.pop("vmid", None)
     row.pop("ctime", None)
@@ -56,8 +53,7 @@ async def create(call: Call) -> Value:
         format=call.text("format"),
         file_name=call.text("filename"),
     )
-    answer: pb.CreateVolumeResponse = await _ask(call, "CreateVolume", request)
-    return answer.volid
+    return (await call.agent.ask(request)).volid
 
 
 async def change(call: Call) -> Value:
@@ -66,22 +62,20 @@ async def change(call: Call) -> Value:
         request.notes = call.text("notes")
     if call.has("protected"):
         request.protected = call.flag("protected")
-    await _ask(call, "UpdateVolume", request)
+    await call.agent.ask(request)
     return None
 
 
 async def delete(call: Call) -> Value:
     """Delete a volume and return the UPID, or None if the task succeeds within `delay`, as clients expect."""
     request = pb.DeleteVolumeRequest(node=_node(call), volid=_volid(call))
-    answer: pb.DeleteVolumeResponse = await _ask(call, "DeleteVolume", request)
+    answer = await call.agent.ask(request)
     if not call.has("delay"):
         return answer.task
     delay_s = call.integer("delay")
     waiting = task_pb2.WaitTaskRequest(upid=answer.task, timeout_seconds=delay_s)
     try:
-        waited: task_pb2.WaitTaskResponse = await call.agent.ask(
-            TaskServiceStub, "WaitTask", waiting, timeout_s=delay_s + 10
-        )
+        waited = await call.agent.ask(waiting, timeout_s=delay_s + 10)
     except Timeout:
         return answer.task
     return None if waited.task.state == task_pb2.TASK_STATE_OK else answer.task
@@ -96,25 +90,23 @@ async def upload(call: Call) -> Value:
         with suppress(PermissionDenied):
             await call.require(f"/storage/{file.storage}", "Datastore.Allocate")
             file.overwrite = True
-    answer: pb.UploadVolumeResponse = await call.agent.send(VolumeServiceStub, "UploadVolume", _parts(file, call.file))
-    return answer.task
+    return (await call.agent.send(pb.UploadVolumeRequest, _parts(file, call.file))).task
 
 
 async def fetch(call: Call) -> Value:
     file, url, insecure = _file(call), call.text("url"), not call.flag("verify-certificates")
     if compression := call.text("compression"):
         packed = pb.FetchCompressedVolumeRequest(file=file, url=url, insecure=insecure, compression=compression)
-        return str((await _ask(call, "FetchCompressedVolume", packed)).task)
+        return (await call.agent.ask(packed)).task
     request = pb.FetchVolumeRequest(file=file, url=url, insecure=insecure)
-    answer: pb.FetchVolumeResponse = await _ask(call, "FetchVolume", request)
-    return answer.task
+    return (await call.agent.ask(request)).task
 
 
 async def show_url(call: Call) -> Value:
     request = pb.GetUrlMetadataRequest(
         node=_node(call), url=call.text("url"), insecure=not call.flag("verify-certificates")
     )
-    answer: pb.GetUrlMetadataResponse = await _ask(call, "GetUrlMetadata", request)
+    answer = await call.agent.ask(request)
     fields = {"filename": answer.file_name, "mimetype": answer.mime_type, "size": answer.size_bytes}
     return {name: value for name, value in fields.items() if value}
 
@@ -122,7 +114,7 @@ async def show_url(call: Call) -> Value:
 async def download(call: Call) -> Value:
     volid = _volid(call, "volume")
     request = pb.DownloadVolumeRequest(node=_node(call), volid=volid)
-    answers = call.agent.stream(VolumeServiceStub, "DownloadVolume", request, timeout_s=None)
+    answers = call.agent.stream(request, timeout_s=None)
     # Read the first message before sending headers, so that an error can still set the HTTP status.
     first: pb.DownloadVolumeResponse = await anext(answers)
 
@@ -167,10 +159,6 @@ def _volid(call: Call, name: str = "volume") -> str:
     if ":" in volume.partition("/")[0]:
         raise invalid_parameters({name: f"the volume is not on storage '{storage}'"})
     return f"{storage}:{volume}"
-
-
-async def _ask(call: Call, method: str, request: Any) -> Any:
-    return await call.agent.ask(VolumeServiceStub, method, request)
 
 
 def _row(volume: pb.Volume) -> dict[str, Value]:

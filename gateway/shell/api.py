@@ -18,7 +18,6 @@ from kvorum.client.tasks import require_success
 from kvorum.errors import NotFound, Unreachable
 from kvorum.ids import guest_resource
 from kvorum.v1 import guest_pb2, task_pb2
-from kvorum.v1.guest_pb2_grpc import GuestServiceStub
 
 
 @cache
@@ -75,7 +74,7 @@ class Api:
     def _owner(self, vmid: int, kind: str) -> str:
         if vmid not in self._owners:
             request = guest_pb2.GetGuestRequest(name=guest_resource(vmid), view=guest_pb2.GUEST_VIEW_BASIC)
-            asking = self._link.agent(self._credential, client="").ask(GuestServiceStub, "GetGuest", request)
+            asking = self._link.agent(self._credential, client="").ask(request)
             try:
                 self._owners[vmid] = name_of(self._runner.run(asking).guest.node)
             except NotFound:

@@ -26,35 +26,29 @@ class AccessApi:
         If the response lists `second_factors`, call again with its ticket as `challenge` and a `code`.
         """
         request = pb.LoginRequest(user=user, password=password, otp=code, challenge=challenge)
-        response: pb.LoginResponse = self._call(self._stub.Login, request)
-        return response
+        return self._call(self._stub.Login, request)
 
     def verify(self) -> pb.VerifyResponse:
         """Return the caller's identity. Raises Unauthenticated."""
-        response: pb.VerifyResponse = self._call(self._stub.Verify, pb.VerifyRequest())
-        return response
+        return self._call(self._stub.Verify, pb.VerifyRequest())
 
     # Users
 
     def users(self) -> Sequence[pb.User]:
-        response: pb.ListUsersResponse = self._call(self._stub.ListUsers, pb.ListUsersRequest())
-        return response.users
+        return self._call(self._stub.ListUsers, pb.ListUsersRequest()).users
 
     def user(self, name: str = "") -> pb.User:
         """Return a user, by default the caller. Raises NotFound."""
-        response: pb.GetUserResponse = self._call(self._stub.GetUser, pb.GetUserRequest(user=name))
-        return response.user
+        return self._call(self._stub.GetUser, pb.GetUserRequest(user=name)).user
 
     def create_user(self, name: str, **fields: Any) -> pb.User:
         """Create a user. Raises AlreadyExists, InvalidInput."""
         request = pb.CreateUserRequest(user=name, **fields)
-        response: pb.CreateUserResponse = self._call(self._stub.CreateUser, request)
-        return response.user
+        return self._call(self._stub.CreateUser, request).user
 
     def update_user(self, name: str, **fields: Any) -> pb.User:
         request = pb.UpdateUserRequest(user=name, **fields)
-        response: pb.UpdateUserResponse = self._call(self._stub.UpdateUser, request)
-        return response.user
+        return self._call(self._stub.UpdateUser, request).user
 
     def delete_user(self, name: str) -> None:
         self._call(self._stub.DeleteUser, pb.DeleteUserRequest(user=name))
@@ -74,8 +68,7 @@ class AccessApi:
 
     def sessions(self) -> Sequence[pb.UserSession]:
         """List active sessions and API tokens, most recently used first."""
-        response: pb.ListUserSessionsResponse = self._call(self._stub.ListUserSessions, pb.ListUserSessionsRequest())
-        return response.sessions
+        return self._call(self._stub.ListUserSessions, pb.ListUserSessionsRequest()).sessions
 
     def end_session(self, user: str, session: str) -> None:
         """Revoke a session immediately on all nodes."""
@@ -85,20 +78,17 @@ class AccessApi:
 
     def second_factors(self, user: str = "") -> Sequence[pb.SecondFactor]:
         request = pb.ListSecondFactorsRequest(user=user)
-        response: pb.ListSecondFactorsResponse = self._call(self._stub.ListSecondFactors, request)
-        return response.factors
+        return self._call(self._stub.ListSecondFactors, request).factors
 
     def add_totp(self, user: str, uri: str, code: str, *, description: str = "", password: str = "") -> str:
         """Add a TOTP factor and return its ID. Raises InvalidInput if `code` is not currently valid."""
         request = pb.AddTotpRequest(user=user, uri=uri, code=code, description=description, password=password)
-        response: pb.AddTotpResponse = self._call(self._stub.AddTotp, request)
-        return response.id
+        return self._call(self._stub.AddTotp, request).id
 
     def add_recovery_codes(self, user: str, *, password: str = "") -> Sequence[str]:
         """Replace the user's recovery codes and return the new ones. They cannot be retrieved later."""
         request = pb.AddRecoveryCodesRequest(user=user, password=password)
-        response: pb.AddRecoveryCodesResponse = self._call(self._stub.AddRecoveryCodes, request)
-        return response.codes
+        return self._call(self._stub.AddRecoveryCodes, request).codes
 
     def remove_second_factor(self, user: str, factor: str, *, password: str = "") -> None:
         self._call(self._stub.RemoveSecondFactor, pb.RemoveSecondFactorRequest(user=user, id=factor, password=password))
@@ -106,19 +96,16 @@ class AccessApi:
     # Tokens
 
     def tokens(self, user: str = "") -> Sequence[pb.Token]:
-        response: pb.ListTokensResponse = self._call(self._stub.ListTokens, pb.ListTokensRequest(user=user))
-        return response.tokens
+        return self._call(self._stub.ListTokens, pb.ListTokensRequest(user=user)).tokens
 
     def create_token(self, token: str, **fields: Any) -> pb.CreateTokenResponse:
         """Create an API token. The response contains its secret, which cannot be retrieved later."""
         request = pb.CreateTokenRequest(token=token, **fields)
-        response: pb.CreateTokenResponse = self._call(self._stub.CreateToken, request)
-        return response
+        return self._call(self._stub.CreateToken, request)
 
     def update_token(self, token: str, **fields: Any) -> pb.UpdateTokenResponse:
         request = pb.UpdateTokenRequest(token=token, **fields)
-        response: pb.UpdateTokenResponse = self._call(self._stub.UpdateToken, request)
-        return response
+        return self._call(self._stub.UpdateToken, request)
 
     def delete_token(self, token: str) -> None:
         self._call(self._stub.DeleteToken, pb.DeleteTokenRequest(token=token))
@@ -126,8 +113,7 @@ class AccessApi:
     # Groups and roles
 
     def groups(self) -> Sequence[pb.Group]:
-        response: pb.ListGroupsResponse = self._call(self._stub.ListGroups, pb.ListGroupsRequest())
-        return response.groups
+        return self._call(self._stub.ListGroups, pb.ListGroupsRequest()).groups
 
     def create_group(self, group: str, *, comment: str = "") -> None:
         self._call(self._stub.CreateGroup, pb.CreateGroupRequest(group=group, comment=comment))
@@ -139,8 +125,7 @@ class AccessApi:
         self._call(self._stub.DeleteGroup, pb.DeleteGroupRequest(group=group))
 
     def roles(self) -> Sequence[pb.Role]:
-        response: pb.ListRolesResponse = self._call(self._stub.ListRoles, pb.ListRolesRequest())
-        return response.roles
+        return self._call(self._stub.ListRoles, pb.ListRolesRequest()).roles
 
     def create_role(self, role: str, privileges: Iterable[str]) -> None:
         self._call(self._stub.CreateRole, pb.CreateRoleRequest(role=role, privileges=privileges))
@@ -154,8 +139,7 @@ class AccessApi:
     # ACLs
 
     def acl(self, path: str = "") -> pb.ListAclResponse:
-        response: pb.ListAclResponse = self._call(self._stub.ListAcl, pb.ListAclRequest(path=path))
-        return response
+        return self._call(self._stub.ListAcl, pb.ListAclRequest(path=path))
 
     def grant(self, path: str, subjects: Iterable[str], roles: Iterable[str], *, propagate: bool = True) -> None:
         request = pb.UpdateAclRequest(path=path, subjects=subjects, roles=roles, propagate=propagate)
@@ -168,27 +152,23 @@ class AccessApi:
     def explain(self, user: str, path: str) -> pb.ExplainPermissionsResponse:
         """Explain a user's privileges on a path. Raises InvalidInput for an unknown user or path."""
         request = pb.ExplainPermissionsRequest(user=user, path=path)
-        response: pb.ExplainPermissionsResponse = self._call(self._stub.ExplainPermissions, request)
-        return response
+        return self._call(self._stub.ExplainPermissions, request)
 
     def audit(self, *, node: str = "", after: int = 0) -> Sequence[pb.AuditRecord]:
         """Return the next page of a node's audit records after record `after`. An empty page marks the end."""
         request = pb.ListAuditRecordsRequest(node=node, after=after)
-        response: pb.ListAuditRecordsResponse = self._call(self._stub.ListAuditRecords, request)
-        return response.records
+        return self._call(self._stub.ListAuditRecords, request).records
 
     # Pools
 
     def pools(self, pool: str = "") -> Sequence[pb.Pool]:
-        response: pb.ListPoolsResponse = self._call(self._stub.ListPools, pb.ListPoolsRequest(pool=pool))
-        return response.pools
+        return self._call(self._stub.ListPools, pb.ListPoolsRequest(pool=pool)).pools
 
     def create_pool(self, pool: str, *, comment: str = "") -> None:
         self._call(self._stub.CreatePool, pb.CreatePoolRequest(pool=pool, comment=comment))
 
     def update_pool(self, pool: str, **fields: Any) -> pb.Pool:
-        response: pb.UpdatePoolResponse = self._call(self._stub.UpdatePool, pb.UpdatePoolRequest(pool=pool, **fields))
-        return response.pool
+        return self._call(self._stub.UpdatePool, pb.UpdatePoolRequest(pool=pool, **fields)).pool
 
     def delete_pool(self, pool: str) -> None:
         self._call(self._stub.DeletePool, pb.DeletePoolRequest(pool=pool))

@@ -26,23 +26,16 @@ class AcmeApi:
         self._stub = AcmeServiceStub(connection.channel)
 
     def accounts(self) -> Sequence[str]:
-        response: pb.ListAcmeAccountsResponse = self._call(self._stub.ListAcmeAccounts, pb.ListAcmeAccountsRequest())
-        return response.names
+        return self._call(self._stub.ListAcmeAccounts, pb.ListAcmeAccountsRequest()).names
 
     def account(self, account: str = "") -> pb.GetAcmeAccountResponse:
         """Return an ACME account. Raises NotFound."""
-        response: pb.GetAcmeAccountResponse = self._call(
-            self._stub.GetAcmeAccount, pb.GetAcmeAccountRequest(name=account)
-        )
-        return response
+        return self._call(self._stub.GetAcmeAccount, pb.GetAcmeAccountRequest(name=account))
 
     def directory(self, directory: str = "") -> pb.GetAcmeDirectoryResponse:
         """Fetch an ACME directory's metadata, including its terms of service. Defaults to Let's Encrypt."""
         request = pb.GetAcmeDirectoryRequest(directory=directory)
-        response: pb.GetAcmeDirectoryResponse = self._call(
-            self._stub.GetAcmeDirectory, request, timeout_s=DIRECTORY_TIMEOUT_S
-        )
-        return response
+        return self._call(self._stub.GetAcmeDirectory, request, timeout_s=DIRECTORY_TIMEOUT_S)
 
     def register(
         self,
@@ -62,18 +55,15 @@ class AcmeApi:
             binding_id=binding[0],
             binding_secret=binding[1],
         )
-        response: pb.CreateAcmeAccountResponse = self._call(self._stub.CreateAcmeAccount, request)
-        return response.upid
+        return self._call(self._stub.CreateAcmeAccount, request).upid
 
     def unregister(self, account: str = "") -> str:
         request = pb.DeleteAcmeAccountRequest(name=account)
-        response: pb.DeleteAcmeAccountResponse = self._call(self._stub.DeleteAcmeAccount, request)
-        return response.upid
+        return self._call(self._stub.DeleteAcmeAccount, request).upid
 
     def settings(self, node: str = "") -> pb.GetAcmeSettingsResponse:
         request = pb.GetAcmeSettingsRequest(node=_resource(node))
-        response: pb.GetAcmeSettingsResponse = self._call(self._stub.GetAcmeSettings, request)
-        return response
+        return self._call(self._stub.GetAcmeSettings, request)
 
     def set_names(self, names: Sequence[str], *, account: str = "", node: str = "", plugin: str = "") -> None:
         """Set the domain names for the node's certificate. An empty list stops further orders.
@@ -85,18 +75,15 @@ class AcmeApi:
 
     def order(self, node: str = "", *, force: bool = False) -> str:
         request = pb.OrderCertificateRequest(node=_resource(node), force=force)
-        response: pb.OrderCertificateResponse = self._call(self._stub.OrderCertificate, request)
-        return response.upid
+        return self._call(self._stub.OrderCertificate, request).upid
 
     def renew(self, node: str = "", *, force: bool = False) -> str:
         request = pb.RenewCertificateRequest(node=_resource(node), force=force)
-        response: pb.RenewCertificateResponse = self._call(self._stub.RenewCertificate, request)
-        return response.upid
+        return self._call(self._stub.RenewCertificate, request).upid
 
     def revoke(self, node: str = "") -> str:
         request = pb.RevokeCertificateRequest(node=_resource(node))
-        response: pb.RevokeCertificateResponse = self._call(self._stub.RevokeCertificate, request)
-        return response.upid
+        return self._call(self._stub.RevokeCertificate, request).upid
 
     def plugins(self, *, with_data: bool = False) -> list[pb.AcmePlugin]:
         return list(self._call(self._stub.ListAcmePlugins, pb.ListAcmePluginsRequest(with_data=with_data)).plugins)

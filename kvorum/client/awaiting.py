@@ -80,7 +80,8 @@ class AioClient:
         return self._client.target
 
     async def close(self) -> None:
-        await self._connection.channel.close()
+        channel: Any = self._connection.channel  # an asyncio channel, unlike the base class's
+        await channel.close()
 
     async def __aenter__(self) -> "AioClient":
         return self

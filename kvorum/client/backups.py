@@ -34,8 +34,7 @@ class BackupApi:
 
     def defaults(self, *, node: str = "", storage: str = "") -> pb.GetBackupDefaultsResponse:
         request = pb.GetBackupDefaultsRequest(node=_node(node), storage=storage)
-        response: pb.GetBackupDefaultsResponse = self._call(self._stub.GetBackupDefaults, request)
-        return response
+        return self._call(self._stub.GetBackupDefaults, request)
 
     def restore(
         self,

@@ -20,8 +20,7 @@ class CertificateApi:
 
     def list(self, node: str = "") -> Sequence[pb.Certificate]:
         request = pb.ListCertificatesRequest(node=_resource(node))
-        response: pb.ListCertificatesResponse = self._call(self._stub.ListCertificates, request)
-        return response.certificates
+        return self._call(self._stub.ListCertificates, request).certificates
 
     def set(self, chain: str, key: str = "", *, node: str = "", force: bool = False) -> pb.Certificate:
         """Install a PEM certificate chain and key. An empty `key` reuses the installed key.
@@ -29,8 +28,7 @@ class CertificateApi:
         Raises InvalidInput, or AlreadyExists unless `force` is set.
         """
         request = pb.SetCertificateRequest(node=_resource(node), certificate_chain=chain, private_key=key, force=force)
-        response: pb.SetCertificateResponse = self._call(self._stub.SetCertificate, request)
-        return response.certificate
+        return self._call(self._stub.SetCertificate, request).certificate
 
     def delete(self, node: str = "") -> None:
         """Remove the custom certificate, if there is one."""

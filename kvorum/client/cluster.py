@@ -21,16 +21,10 @@ class ClusterApi:
 
     def init(self, cluster_name: str, *, address: str = "", links: Mapping[int, str] | None = None) -> pb.Node:
         request = pb.BootstrapClusterRequest(cluster_name=cluster_name, address=address, links=links)
-        response: pb.BootstrapClusterResponse = self._call(
-            self._stub.BootstrapCluster, request, timeout_s=MEMBERSHIP_TIMEOUT_S
-        )
-        return response.node
+        return self._call(self._stub.BootstrapCluster, request, timeout_s=MEMBERSHIP_TIMEOUT_S).node
 
     def create_join_token(self, *, ttl_s: int = 0) -> pb.CreateJoinTokenResponse:
-        response: pb.CreateJoinTokenResponse = self._call(
-            self._stub.CreateJoinToken, pb.CreateJoinTokenRequest(ttl_seconds=ttl_s)
-        )
-        return response
+        return self._call(self._stub.CreateJoinToken, pb.CreateJoinTokenRequest(ttl_seconds=ttl_s))
 
     def join(
         self,
@@ -45,8 +39,7 @@ class ClusterApi:
         request = pb.JoinClusterRequest(
             address=address, token=token, local_address=local_address, node_name=node_name, witness=witness, links=links
         )
-        response: pb.JoinClusterResponse = self._call(self._stub.JoinCluster, request, timeout_s=MEMBERSHIP_TIMEOUT_S)
-        return response.node
+        return self._call(self._stub.JoinCluster, request, timeout_s=MEMBERSHIP_TIMEOUT_S).node
 
     def leave(self, *, force: bool = False) -> None:
         self._call(self._stub.LeaveCluster, pb.LeaveClusterRequest(force=force), timeout_s=MEMBERSHIP_TIMEOUT_S)
@@ -76,38 +69,24 @@ class ClusterApi:
         self._call(self._stub.ReaddressNode, pb.ReaddressNodeRequest(address=address), timeout_s=MEMBERSHIP_TIMEOUT_S)
 
     def plan_recovery(self) -> pb.PlanClusterRecoveryResponse:
-        response: pb.PlanClusterRecoveryResponse = self._call(
-            self._stub.PlanClusterRecovery, pb.PlanClusterRecoveryRequest()
-        )
-        return response
+        return self._call(self._stub.PlanClusterRecovery, pb.PlanClusterRecoveryRequest())
 
     def recover(self, *, confirm: str, force: bool = False) -> pb.RecoverClusterResponse:
         request = pb.RecoverClusterRequest(confirm=confirm, force=force)
-        response: pb.RecoverClusterResponse = self._call(
-            self._stub.RecoverCluster, request, timeout_s=MEMBERSHIP_TIMEOUT_S
-        )
-        return response
+        return self._call(self._stub.RecoverCluster, request, timeout_s=MEMBERSHIP_TIMEOUT_S)
 
     def rejoin(self) -> pb.RejoinClusterResponse:
-        response: pb.RejoinClusterResponse = self._call(
-            self._stub.RejoinCluster, pb.RejoinClusterRequest(), timeout_s=MEMBERSHIP_TIMEOUT_S
-        )
-        return response
+        return self._call(self._stub.RejoinCluster, pb.RejoinClusterRequest(), timeout_s=MEMBERSHIP_TIMEOUT_S)
 
     def status(self) -> pb.GetClusterStatusResponse:
-        response: pb.GetClusterStatusResponse = self._call(self._stub.GetClusterStatus, pb.GetClusterStatusRequest())
-        return response
+        return self._call(self._stub.GetClusterStatus, pb.GetClusterStatusRequest())
 
     def nodes(self) -> list[pb.Node]:
-        response: pb.ListNodesResponse = self._call(self._stub.ListNodes, pb.ListNodesRequest())
-        return list(response.nodes)
+        return list(self._call(self._stub.ListNodes, pb.ListNodesRequest()).nodes)
 
     def certificate(self) -> str:
         """Return the cluster's CA certificate as PEM."""
-        response: pb.GetClusterCertificateResponse = self._call(
-            self._stub.GetClusterCertificate, pb.GetClusterCertificateRequest()
-        )
-        return response.ca_certificate
+        return self._call(self._stub.GetClusterCertificate, pb.GetClusterCertificateRequest()).ca_certificate
 
     def issue_client_certificate(
         self, certificate_signing_request: str, *, user: str = "", ttl_s: int = 0
@@ -115,5 +94,4 @@ class ClusterApi:
         request = pb.IssueClientCertificateRequest(
             certificate_signing_request=certificate_signing_request, user=user, ttl_seconds=ttl_s
         )
-        response: pb.IssueClientCertificateResponse = self._call(self._stub.IssueClientCertificate, request)
-        return response
+        return self._call(self._stub.IssueClientCertificate, request)

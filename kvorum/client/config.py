@@ -23,11 +23,9 @@ class ConfigApi:
     ) -> pb.ApplyConfigResponse:
         """Apply changes atomically. An error is that of the failing change, whose index is in `details["change"]`."""
         request = pb.ApplyConfigRequest(changes=changes, dry_run=dry_run, reason=reason)
-        response: pb.ApplyConfigResponse = self._call(self._stub.ApplyConfig, request, timeout_s=APPLY_TIMEOUT_S)
-        return response
+        return self._call(self._stub.ApplyConfig, request, timeout_s=APPLY_TIMEOUT_S)
 
     def check(self, path: str = "", *, content: bytes | None = None) -> pb.ListConfigProblemsResponse:
         """Validate the config files at or below `path`, or `content` as if it were stored there."""
         request = pb.ListConfigProblemsRequest(path=path, content=content)
-        response: pb.ListConfigProblemsResponse = self._call(self._stub.ListConfigProblems, request)
-        return response
+        return self._call(self._stub.ListConfigProblems, request)

@@ -21,6 +21,7 @@ DEFAULT_TIMEOUT_S = 15.0
 PAUSES_S = (0.1, 0.3, 0.6)
 
 Response = TypeVar("Response")
+_Request = TypeVar("_Request")
 
 
 class Connection:
@@ -32,12 +33,17 @@ class Connection:
         self.timeout_s = timeout_s
         self._metadata = endpoint.metadata
 
-    def open(self, endpoint: Endpoint) -> Any:
+    def open(self, endpoint: Endpoint) -> grpc.Channel:
         return endpoint.open()
 
     def call(
-        self, method: Callable[..., Any], request: object, *, timeout_s: float | None = None, idempotency_key: str = ""
-    ) -> Any:
+        self,
+        method: Callable[[_Request], Response],
+        request: _Request,
+        *,
+        timeout_s: float | None = None,
+        idempotency_key: str = "",
+    ) -> Response:
         """Make a unary call. Repeating a request with the same `idempotency_key` returns the first result.
 
         After a connection failure, reads and calls with a key are retried, on the next node if there are several.
@@ -72,7 +78,7 @@ class Connection:
 
     # Blocking primitives, overridden by the asyncio client.
 
-    def send(self, method: Callable[..., Any], request: object, *, timeout_s: float, metadata: object) -> Any:
+    def send(self, method: Callable[..., Response], request: object, *, timeout_s: float, metadata: object) -> Response:
         return method(request, timeout=timeout_s, metadata=metadata)
 
     def answers(self, call: Any) -> Iterator[Any]:

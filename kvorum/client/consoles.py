@@ -30,8 +30,7 @@ class ConsoleApi:
     ) -> pb.Console:
         """Request a guest console ticket, valid for 30 seconds. `port` selects a VM's serial port."""
         request = pb.OpenGuestConsoleRequest(name=guest_resource(vmid), kind=kind, port=port, read_only=read_only)
-        response: pb.OpenGuestConsoleResponse = self._call(self._stub.OpenGuestConsole, request)
-        return response.console
+        return self._call(self._stub.OpenGuestConsole, request).console
 
     def open_viewer(self, vmid: int, protocol: str = "spice", *, proxy: str = "") -> pb.OpenViewerResponse:
         """Let one desktop viewer connect to a VM within 30 seconds. `protocol` is "spice" or "vnc".
@@ -39,13 +38,11 @@ class ConsoleApi:
         `proxy` is the viewer's address for the connected node, which then relays SPICE to the VM's node.
         """
         request = pb.OpenViewerRequest(name=guest_resource(vmid), protocol=protocol, proxy=proxy)
-        response: pb.OpenViewerResponse = self._call(self._stub.OpenViewer, request)
-        return response
+        return self._call(self._stub.OpenViewer, request)
 
     def open_node(self, node: str, *, read_only: bool = False) -> pb.Console:
         request = pb.OpenNodeConsoleRequest(name=node_resource(node), read_only=read_only)
-        response: pb.OpenNodeConsoleResponse = self._call(self._stub.OpenNodeConsole, request)
-        return response.console
+        return self._call(self._stub.OpenNodeConsole, request).console
 
     def attach(self, ticket: str, requests: Iterator[pb.AttachConsoleRequest]) -> Iterator[pb.AttachConsoleResponse]:
         """Stream console output until the console closes or `requests` is exhausted. The first response has no data."""

@@ -18,8 +18,7 @@ class DiskApi:
     def resize(self, vmid: int, disk: str, size_bytes: int, *, grow: bool = False, idempotency_key: str = "") -> str:
         """Resize a disk to `size_bytes`, or by `size_bytes` if `grow` is set. Return the task's UPID."""
         request = pb.ResizeDiskRequest(name=guest_resource(vmid), disk=disk, size_bytes=size_bytes, grow=grow)
-        response: pb.ResizeDiskResponse = self._call(self._stub.ResizeDisk, request, idempotency_key=idempotency_key)
-        return response.task
+        return self._call(self._stub.ResizeDisk, request, idempotency_key=idempotency_key).task
 
     def move(
         self,
@@ -41,8 +40,7 @@ class DiskApi:
             delete_source=delete_source,
             bytes_per_second=bytes_per_second,
         )
-        response: pb.MoveDiskResponse = self._call(self._stub.MoveDisk, request, idempotency_key=idempotency_key)
-        return response.task
+        return self._call(self._stub.MoveDisk, request, idempotency_key=idempotency_key).task
 
     def reassign(
         self, vmid: int, disk: str, target_vmid: int, target_disk: str = "", *, idempotency_key: str = ""

@@ -19,12 +19,10 @@ class DrainApi:
     def targets(self, vmid: int) -> pb.ListMigrationTargetsResponse:
         """Check a guest against every other node."""
         request = pb.ListMigrationTargetsRequest(name=guest_resource(vmid))
-        response: pb.ListMigrationTargetsResponse = self._call(self._stub.ListMigrationTargets, request)
-        return response
+        return self._call(self._stub.ListMigrationTargets, request)
 
     def cpu_baseline(self) -> pb.GetCpuBaselineResponse:
-        response: pb.GetCpuBaselineResponse = self._call(self._stub.GetCpuBaseline, pb.GetCpuBaselineRequest())
-        return response
+        return self._call(self._stub.GetCpuBaseline, pb.GetCpuBaselineRequest())
 
     def plan(
         self,

@@ -17,8 +17,7 @@ class FirewallApi:
 
     def get(self, name: str) -> pb.GetFirewallResponse:
         """Return a firewall's file. `kvorum.firewall.document.FirewallFile` parses and edits it."""
-        response: pb.GetFirewallResponse = self._call(self._stub.GetFirewall, pb.GetFirewallRequest(name=name))
-        return response
+        return self._call(self._stub.GetFirewall, pb.GetFirewallRequest(name=name))
 
     def update(self, name: str, content: bytes, *, expected_version: int, rollback_seconds: int = 0) -> list[str]:
         """Replace the file and return its warnings. With `rollback_seconds`, call `confirm` in time to keep it."""
@@ -49,16 +48,12 @@ class FirewallApi:
         self._call(self._stub.RevertFirewall, pb.RevertFirewallRequest(name=name))
 
     def status(self, name: str) -> pb.GetFirewallStatusResponse:
-        response: pb.GetFirewallStatusResponse = self._call(
-            self._stub.GetFirewallStatus, pb.GetFirewallStatusRequest(name=name)
-        )
-        return response
+        return self._call(self._stub.GetFirewallStatus, pb.GetFirewallStatusRequest(name=name))
 
     def explain(self, name: str, direction: str, **packet: str) -> pb.ExplainPacketResponse:
         """Return the verdict on a packet, described by the fields of ExplainPacketRequest."""
         request = pb.ExplainPacketRequest(name=name, direction=direction, **packet)
-        response: pb.ExplainPacketResponse = self._call(self._stub.ExplainPacket, request)
-        return response
+        return self._call(self._stub.ExplainPacket, request)
 
     def log(self, name: str) -> list[str]:
         return list(self._call(self._stub.GetFirewallLog, pb.GetFirewallLogRequest(name=name)).lines)

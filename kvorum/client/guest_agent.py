@@ -27,20 +27,18 @@ class GuestAgentApi:
     def facts(self, vmid: int, facts: pb.GuestAgentFacts.ValueType = pb.GUEST_AGENT_FACTS_UNSPECIFIED) -> Any:
         """Query the guest agent and return its decoded JSON reply. Without `facts`, only ping it."""
         request = pb.GetGuestAgentFactsRequest(name=guest_resource(vmid), facts=facts)
-        response: pb.GetGuestAgentFactsResponse = self._call(self._stub.GetGuestAgentFacts, request)
+        response = self._call(self._stub.GetGuestAgentFacts, request)
         return json.loads(response.json)
 
     def start(self, vmid: int, command: Sequence[str], *, content: bytes = b"") -> int:
         """Start a command in the guest with `content` as standard input, and return its PID."""
         request = pb.ExecuteInGuestRequest(name=guest_resource(vmid), command=command, input=content)
-        response: pb.ExecuteInGuestResponse = self._call(self._stub.ExecuteInGuest, request)
-        return response.pid
+        return self._call(self._stub.ExecuteInGuest, request).pid
 
     def execution(self, vmid: int, pid: int) -> pb.GetGuestExecutionResponse:
         """Return the status of a guest command. Its exit is reported only once."""
         request = pb.GetGuestExecutionRequest(name=guest_resource(vmid), pid=pid)
-        response: pb.GetGuestExecutionResponse = self._call(self._stub.GetGuestExecution, request)
-        return response
+        return self._call(self._stub.GetGuestExecution, request)
 
     def run(
         self, vmid: int, command: Sequence[str], *, content: bytes = b"", timeout_s: float = 60.0
@@ -57,8 +55,7 @@ class GuestAgentApi:
     def read_file(self, vmid: int, path: str, *, offset: int = 0, count: int = 0) -> pb.GetGuestFileResponse:
         """Read `count` bytes of a file in the guest. The default and the maximum are 16 MiB."""
         request = pb.GetGuestFileRequest(name=guest_resource(vmid), path=path, offset=offset, count=count)
-        response: pb.GetGuestFileResponse = self._call(self._stub.GetGuestFile, request, timeout_s=_SLOW_S)
-        return response
+        return self._call(self._stub.GetGuestFile, request, timeout_s=_SLOW_S)
 
     def write_file(self, vmid: int, path: str, content: bytes) -> None:
         """Create or replace a file of up to 1 MiB in the guest."""

@@ -46,8 +46,7 @@ class GuestApi:
     ) -> pb.ListGuestsResponse:
         """List guests. `unreachable_nodes` names the nodes that did not respond."""
         request = pb.ListGuestsRequest(node=node_resource(node) if node else "", kind=kind)
-        response: pb.ListGuestsResponse = self._call(self._stub.ListGuests, request)
-        return response
+        return self._call(self._stub.ListGuests, request)
 
     def each(
         self, *, node: str = "", kind: pb.GuestKind.ValueType = pb.GUEST_KIND_UNSPECIFIED, page_size: int = 200
@@ -55,7 +54,7 @@ class GuestApi:
         """Iterate over guests in ID order, fetching pages as needed."""
         request = pb.ListGuestsRequest(node=node_resource(node) if node else "", kind=kind, page_size=page_size)
         while True:
-            response: pb.ListGuestsResponse = self._call(self._stub.ListGuests, request)
+            response = self._call(self._stub.ListGuests, request)
             yield from response.guests
             if not response.next_page_token:
                 return
@@ -67,12 +66,10 @@ class GuestApi:
         return [*self._call(self._facts.SearchGuests, request).matches]
 
     def get(self, vmid: int) -> pb.Guest:
-        response: pb.GetGuestResponse = self._call(self._stub.GetGuest, pb.GetGuestRequest(name=guest_resource(vmid)))
-        return response.guest
+        return self._call(self._stub.GetGuest, pb.GetGuestRequest(name=guest_resource(vmid))).guest
 
     def next_id(self) -> int:
-        response: pb.GetNextGuestIdResponse = self._call(self._stub.GetNextGuestId, pb.GetNextGuestIdRequest())
-        return response.vmid
+        return self._call(self._stub.GetNextGuestId, pb.GetNextGuestIdRequest()).vmid
 
     def _with_id(self, vmid: int, send: Callable[[int], str]) -> str:
         """Call `send` with `vmid`. For 0, use the next free ID, and retry if another client takes it first."""
@@ -185,8 +182,7 @@ class GuestApi:
             expected_version=expected_version,
             validate_only=validate_only,
         )
-        response: pb.UpdateGuestResponse = self._call(self._stub.UpdateGuest, request)
-        return response.guest
+        return self._call(self._stub.UpdateGuest, request).guest
 
     def update_later(
         self,
@@ -205,8 +201,7 @@ class GuestApi:
             expected_version=expected_version,
             as_task=True,
         )
-        response: pb.UpdateGuestResponse = self._call(self._stub.UpdateGuest, request, idempotency_key=idempotency_key)
-        return response.task
+        return self._call(self._stub.UpdateGuest, request, idempotency_key=idempotency_key).task
 
     def delete(
         self,
@@ -220,47 +215,42 @@ class GuestApi:
         request = pb.DeleteGuestRequest(
             name=guest_resource(vmid), purge=purge, free_unreferenced=free_unreferenced, validate_only=validate_only
         )
-        response: pb.DeleteGuestResponse = self._call(self._stub.DeleteGuest, request, idempotency_key=idempotency_key)
-        return response.task
+        return self._call(self._stub.DeleteGuest, request, idempotency_key=idempotency_key).task
 
     def start(self, vmid: int, *, idempotency_key: str = "") -> str:
-        response: pb.StartGuestResponse = self._call(
+        response = self._call(
             self._stub.StartGuest, pb.StartGuestRequest(name=guest_resource(vmid)), idempotency_key=idempotency_key
         )
         return response.task
 
     def shutdown(self, vmid: int, *, timeout_s: int = 0, force_stop: bool = False, idempotency_key: str = "") -> str:
         request = pb.ShutdownGuestRequest(name=guest_resource(vmid), timeout_seconds=timeout_s, force_stop=force_stop)
-        response: pb.ShutdownGuestResponse = self._call(
-            self._stub.ShutdownGuest, request, idempotency_key=idempotency_key
-        )
-        return response.task
+        return self._call(self._stub.ShutdownGuest, request, idempotency_key=idempotency_key).task
 
     def stop(self, vmid: int, *, idempotency_key: str = "") -> str:
-        response: pb.StopGuestResponse = self._call(
+        response = self._call(
             self._stub.StopGuest, pb.StopGuestRequest(name=guest_resource(vmid)), idempotency_key=idempotency_key
         )
         return response.task
 
     def reboot(self, vmid: int, *, timeout_s: int = 0, idempotency_key: str = "") -> str:
         request = pb.RebootGuestRequest(name=guest_resource(vmid), timeout_seconds=timeout_s)
-        response: pb.RebootGuestResponse = self._call(self._stub.RebootGuest, request, idempotency_key=idempotency_key)
-        return response.task
+        return self._call(self._stub.RebootGuest, request, idempotency_key=idempotency_key).task
 
     def reset(self, vmid: int, *, idempotency_key: str = "") -> str:
-        response: pb.ResetGuestResponse = self._call(
+        response = self._call(
             self._stub.ResetGuest, pb.ResetGuestRequest(name=guest_resource(vmid)), idempotency_key=idempotency_key
         )
         return response.task
 
     def suspend(self, vmid: int, *, idempotency_key: str = "") -> str:
-        response: pb.SuspendGuestResponse = self._call(
+        response = self._call(
             self._stub.SuspendGuest, pb.SuspendGuestRequest(name=guest_resource(vmid)), idempotency_key=idempotency_key
         )
         return response.task
 
     def resume(self, vmid: int, *, idempotency_key: str = "") -> str:
-        response: pb.ResumeGuestResponse = self._call(
+        response = self._call(
             self._stub.ResumeGuest, pb.ResumeGuestRequest(name=guest_resource(vmid)), idempotency_key=idempotency_key
         )
         return response.task
@@ -301,17 +291,12 @@ class GuestApi:
             shutdown_timeout_seconds=shutdown_timeout_s,
             validate_only=validate_only,
         )
-        response: pb.MigrateGuestResponse = self._call(
-            self._stub.MigrateGuest, request, idempotency_key=idempotency_key
-        )
-        return response.task
+        return self._call(self._stub.MigrateGuest, request, idempotency_key=idempotency_key).task
 
     def console_log(self, vmid: int, *, tail_bytes: int = 0) -> bytes:
         request = pb.GetGuestConsoleLogRequest(name=guest_resource(vmid), tail_bytes=tail_bytes)
-        response: pb.GetGuestConsoleLogResponse = self._call(self._stub.GetGuestConsoleLog, request)
-        return response.content
+        return self._call(self._stub.GetGuestConsoleLog, request).content
 
     def container_interfaces(self, vmid: int) -> Sequence[pb.ContainerInterface]:
         request = pb.ListContainerInterfacesRequest(name=guest_resource(vmid))
-        response: pb.ListContainerInterfacesResponse = self._call(self._stub.ListContainerInterfaces, request)
-        return response.interfaces
+        return self._call(self._stub.ListContainerInterfaces, request).interfaces

@@ -24,8 +24,7 @@ class HaApi:
     # Resources
 
     def resources(self) -> list[pb.HaResource]:
-        response: pb.ListHaResourcesResponse = self._call(self._stub.ListHaResources, pb.ListHaResourcesRequest())
-        return list(response.resources)
+        return list(self._call(self._stub.ListHaResources, pb.ListHaResourcesRequest()).resources)
 
     def add(
         self,
@@ -52,10 +51,7 @@ class HaApi:
             failback=failback,
             priority=priority,
         )
-        response: pb.AddHaResourceResponse = self._call(
-            self._stub.AddHaResource, pb.AddHaResourceRequest(resource=resource, force=force)
-        )
-        return response
+        return self._call(self._stub.AddHaResource, pb.AddHaResourceRequest(resource=resource, force=force))
 
     def update(
         self,
@@ -78,10 +74,7 @@ class HaApi:
             failback=failback,
             priority=priority,
         )
-        response: pb.UpdateHaResourceResponse = self._call(
-            self._stub.UpdateHaResource, pb.UpdateHaResourceRequest(resource=resource)
-        )
-        return response.resource
+        return self._call(self._stub.UpdateHaResource, pb.UpdateHaResourceRequest(resource=resource)).resource
 
     def set_state(self, sid: str, state: pb.HaRequestState.ValueType) -> pb.HaResource:
         return self.update(sid, state=state)
@@ -92,30 +85,25 @@ class HaApi:
     def status(self, *, with_reserve: bool = False) -> pb.GetHaStatusResponse:
         """Return the HA status. `with_reserve` adds a failover capacity check, which takes a second in a large cluster."""
         request = pb.GetHaStatusRequest(with_reserve=with_reserve)
-        response: pb.GetHaStatusResponse = self._call(self._stub.GetHaStatus, request)
-        return response
+        return self._call(self._stub.GetHaStatus, request)
 
     # Commands: raise Refused with the manager's reason
 
     def migrate(self, sid: str, node: str) -> pb.HaCommand:
         request = pb.MigrateHaResourceRequest(sid=sid, target_node=node)
-        response: pb.MigrateHaResourceResponse = self._call(self._stub.MigrateHaResource, request)
-        return response.command
+        return self._call(self._stub.MigrateHaResource, request).command
 
     def relocate(self, sid: str, node: str) -> pb.HaCommand:
         request = pb.RelocateHaResourceRequest(sid=sid, target_node=node)
-        response: pb.RelocateHaResourceResponse = self._call(self._stub.RelocateHaResource, request)
-        return response.command
+        return self._call(self._stub.RelocateHaResource, request).command
 
     def stop(self, sid: str, *, timeout_s: int = 60) -> pb.HaCommand:
         request = pb.StopHaResourceRequest(sid=sid, timeout_seconds=timeout_s)
-        response: pb.StopHaResourceResponse = self._call(self._stub.StopHaResource, request)
-        return response.command
+        return self._call(self._stub.StopHaResource, request).command
 
     def set_maintenance(self, node: str, *, enabled: bool) -> pb.HaCommand:
         request = pb.SetHaMaintenanceRequest(node=node, enabled=enabled)
-        response: pb.SetHaMaintenanceResponse = self._call(self._stub.SetHaMaintenance, request)
-        return response.command
+        return self._call(self._stub.SetHaMaintenance, request).command
 
     def confirm_off(self, node: str, incarnation: int = 0) -> pb.ConfirmHaNodeOffResponse:
         """Confirm that a node is powered off, ending the given lease incarnation. Raises Refused.
@@ -123,23 +111,17 @@ class HaApi:
         Without `incarnation`, change nothing and return the incarnation to confirm.
         """
         request = pb.ConfirmHaNodeOffRequest(node=node, incarnation=incarnation)
-        response: pb.ConfirmHaNodeOffResponse = self._call(self._stub.ConfirmHaNodeOff, request)
-        return response
+        return self._call(self._stub.ConfirmHaNodeOff, request)
 
     def disarm(self, *, for_s: int, mode: str = "freeze") -> pb.HaCommand:
-        response: pb.DisarmHaResponse = self._call(
-            self._stub.DisarmHa, pb.DisarmHaRequest(for_seconds=for_s, mode=mode)
-        )
-        return response.command
+        return self._call(self._stub.DisarmHa, pb.DisarmHaRequest(for_seconds=for_s, mode=mode)).command
 
     def arm(self) -> pb.HaCommand:
-        response: pb.ArmHaResponse = self._call(self._stub.ArmHa, pb.ArmHaRequest())
-        return response.command
+        return self._call(self._stub.ArmHa, pb.ArmHaRequest()).command
 
     def command(self, command_id: str) -> pb.HaCommand:
         """Return an HA command's current state. Raises NotFound from one hour after it finishes."""
-        response: pb.GetHaCommandResponse = self._call(self._stub.GetHaCommand, pb.GetHaCommandRequest(id=command_id))
-        return response.command
+        return self._call(self._stub.GetHaCommand, pb.GetHaCommandRequest(id=command_id)).command
 
     def follow(self, command: pb.HaCommand, *, timeout_s: float | None = None) -> Iterator[pb.HaCommand]:
         """Yield an HA command each time it changes, until it finishes. Raises Timeout."""
@@ -158,8 +140,7 @@ class HaApi:
     # Rules
 
     def rules(self) -> pb.ListHaRulesResponse:
-        response: pb.ListHaRulesResponse = self._call(self._stub.ListHaRules, pb.ListHaRulesRequest())
-        return response
+        return self._call(self._stub.ListHaRules, pb.ListHaRulesRequest())
 
     def rule(self, rule_id: str) -> pb.HaRule:
         """Return an HA rule. Raises NotFound."""
@@ -170,14 +151,10 @@ class HaApi:
 
     def add_rule(self, rule: pb.HaRule, *, dry_run: bool = False) -> pb.HaRule:
         """Add an HA rule. On a conflict, raise Refused with the smallest conflicting set of rules."""
-        response: pb.AddHaRuleResponse = self._call(
-            self._stub.AddHaRule, pb.AddHaRuleRequest(rule=rule, dry_run=dry_run)
-        )
-        return response.rule
+        return self._call(self._stub.AddHaRule, pb.AddHaRuleRequest(rule=rule, dry_run=dry_run)).rule
 
     def replace_rule(self, rule: pb.HaRule) -> pb.HaRule:
-        response: pb.ReplaceHaRuleResponse = self._call(self._stub.ReplaceHaRule, pb.ReplaceHaRuleRequest(rule=rule))
-        return response.rule
+        return self._call(self._stub.ReplaceHaRule, pb.ReplaceHaRuleRequest(rule=rule)).rule
 
     def remove_rule(self, rule_id: str) -> None:
         self._call(self._stub.RemoveHaRule, pb.RemoveHaRuleRequest(id=rule_id))
@@ -185,34 +162,24 @@ class HaApi:
     # Profiles
 
     def profiles(self) -> Sequence[pb.HaProfile]:
-        response: pb.ListHaProfilesResponse = self._call(self._stub.ListHaProfiles, pb.ListHaProfilesRequest())
-        return list(response.profiles)
+        return list(self._call(self._stub.ListHaProfiles, pb.ListHaProfilesRequest()).profiles)
 
     def set_profile(self, name: str, *, watchdog_s: int = 0) -> pb.HaProfile:
         request = pb.SetHaProfileRequest(name=name, watchdog_seconds=watchdog_s)
-        response: pb.SetHaProfileResponse = self._call(self._stub.SetHaProfile, request)
-        return response.profile
+        return self._call(self._stub.SetHaProfile, request).profile
 
     # What-if analysis and incident history
 
     def simulate(self, killed: Iterable[str], *, any_nodes: int = 0) -> pb.SimulateHaResponse:
         """Simulate the simultaneous failure of the `killed` nodes, or of any set of `any_nodes` nodes."""
         request = pb.SimulateHaRequest(killed_nodes=list(killed), any_nodes=any_nodes)
-        response: pb.SimulateHaResponse = self._call(self._stub.SimulateHa, request)
-        return response
+        return self._call(self._stub.SimulateHa, request)
 
     def plan_maintenance(self, node: str) -> pb.PlanHaMaintenanceResponse:
-        response: pb.PlanHaMaintenanceResponse = self._call(
-            self._stub.PlanHaMaintenance, pb.PlanHaMaintenanceRequest(node=node)
-        )
-        return response
+        return self._call(self._stub.PlanHaMaintenance, pb.PlanHaMaintenanceRequest(node=node))
 
     def explain(self, sid: str) -> pb.ExplainHaResourceResponse:
-        response: pb.ExplainHaResourceResponse = self._call(
-            self._stub.ExplainHaResource, pb.ExplainHaResourceRequest(sid=sid)
-        )
-        return response
+        return self._call(self._stub.ExplainHaResource, pb.ExplainHaResourceRequest(sid=sid))
 
     def records(self, *, node: str = "") -> pb.ListHaRecordsResponse:
-        response: pb.ListHaRecordsResponse = self._call(self._stub.ListHaRecords, pb.ListHaRecordsRequest(node=node))
-        return response
+        return self._call(self._stub.ListHaRecords, pb.ListHaRecordsRequest(node=node))

@@ -18,8 +18,7 @@ class HealthApi:
 
     def get(self) -> pb.GetHealthResponse:
         """Return the problems of the objects that the caller may see. Needs no quorum."""
-        response: pb.GetHealthResponse = self._call(self._stub.GetHealth, pb.GetHealthRequest())
-        return response
+        return self._call(self._stub.GetHealth, pb.GetHealthRequest())
 
     def acknowledge(self, *ids: str, comment: str = "") -> None:
         """Mark problems as known until they end or get worse. Raises NotFound."""
@@ -32,5 +31,4 @@ class HealthApi:
     def check_failover(self, sid: str) -> pb.GetFailoverCheckResponse:
         """Return what would prevent the recovery of a guest such as `vm:100`, which need not be under HA yet."""
         request = pb.GetFailoverCheckRequest(sid=sid)
-        response: pb.GetFailoverCheckResponse = self._call(self._stub.GetFailoverCheck, request)
-        return response
+        return self._call(self._stub.GetFailoverCheck, request)

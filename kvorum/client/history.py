@@ -20,7 +20,7 @@ class HistoryApi:
         """Iterate over the changes to a file or directory tree, newest first, fetching pages as needed."""
         request = pb.ListChangesRequest(path=path, with_content=with_content, page_size=page_size)
         while True:
-            response: pb.ListChangesResponse = self._call(self._stub.ListChanges, request)
+            response = self._call(self._stub.ListChanges, request)
             yield from response.changes
             if not response.next_page_token:
                 return
@@ -28,24 +28,18 @@ class HistoryApi:
 
     def version(self, path: str, index: int = 0) -> pb.Change:
         """Return a file with its content at a log index (0: latest). Raises NotFound, HistoryGone."""
-        response: pb.GetVersionResponse = self._call(
-            self._stub.GetVersion, pb.GetVersionRequest(path=path, index=index)
-        )
-        return response.version
+        return self._call(self._stub.GetVersion, pb.GetVersionRequest(path=path, index=index)).version
 
     def blame(self, path: str) -> Sequence[pb.BlameEntryResponse.Line]:
         """Return each line of a file with the change that introduced it. Raises NotFound."""
-        response: pb.BlameEntryResponse = self._call(self._stub.BlameEntry, pb.BlameEntryRequest(path=path))
-        return response.lines
+        return self._call(self._stub.BlameEntry, pb.BlameEntryRequest(path=path)).lines
 
     def restore(self, path: str, index: int = 0, *, reason: str = "") -> Sequence[store_pb2.Entry]:
         """Atomically restore a file or directory to its content at `index`, and return the written entries."""
         request = pb.RestoreEntryRequest(path=path, index=index, reason=reason)
-        response: pb.RestoreEntryResponse = self._call(self._stub.RestoreEntry, request)
-        return response.entries
+        return self._call(self._stub.RestoreEntry, request).entries
 
     def forget(self, path: str, index: int = 0, *, reason: str = "") -> int:
         """Purge a file's old contents up to `index` (0: all) and return the number of versions. Raises NotFound."""
         request = pb.ForgetVersionsRequest(path=path, index=index, reason=reason)
-        response: pb.ForgetVersionsResponse = self._call(self._stub.ForgetVersions, request)
-        return response.versions
+        return self._call(self._stub.ForgetVersions, request).versions

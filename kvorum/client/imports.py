@@ -30,10 +30,7 @@ class ImportApi:
 
     def appliance(self, volid: str, *, node: str = "") -> pb.GetApplianceResponse:
         """Return the VM settings that an OVA or OVF volume describes."""
-        response: pb.GetApplianceResponse = self._call(
-            self._stub.GetAppliance, pb.GetApplianceRequest(node=node, volid=volid)
-        )
-        return response
+        return self._call(self._stub.GetAppliance, pb.GetApplianceRequest(node=node, volid=volid))
 
     def pve(
         self, directory: Path, *, node_names: Mapping[str, str] | None = None, dry_run: bool = False
@@ -42,5 +39,4 @@ class ImportApi:
         from kvorum.pve_import import read_directory
 
         request = pb.ImportPveConfigRequest(files=read_directory(directory), node_names=node_names, dry_run=dry_run)
-        response: pb.ImportPveConfigResponse = self._call(self._stub.ImportPveConfig, request, timeout_s=120.0)
-        return response
+        return self._call(self._stub.ImportPveConfig, request, timeout_s=120.0)

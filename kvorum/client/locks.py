@@ -48,8 +48,7 @@ class LockApi:
         self._stub = LockServiceStub(connection.channel)
 
     def list(self) -> Sequence[pb.Lock]:
-        response: pb.ListLocksResponse = self._call(self._stub.ListLocks, pb.ListLocksRequest())
-        return response.locks
+        return self._call(self._stub.ListLocks, pb.ListLocksRequest()).locks
 
     def break_(self, name: str, *, reason: str = "") -> None:
         """Break a lock, regardless of its holder. Raises NotFound."""
@@ -90,7 +89,7 @@ class LockApi:
             left_s = ASK_S if end is None else min(ASK_S, max(0.5, end - asked_at))
             # Retrying is safe because the session ID identifies the requester.
             try:
-                answer: pb.AcquireLockResponse = self._call(self._stub.AcquireLock, request, timeout_s=left_s)
+                answer = self._call(self._stub.AcquireLock, request, timeout_s=left_s)
                 if answer.held:
                     return answer.token
             except Unreachable:

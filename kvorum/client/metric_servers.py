@@ -35,5 +35,4 @@ class MetricServerApi:
     ) -> pb.ListMetricValuesResponse:
         """Return the latest values of the given nodes, or of all."""
         request = pb.ListMetricValuesRequest(nodes=nodes, history=history, start_time=start_time)
-        response: pb.ListMetricValuesResponse = self._call(self._stub.ListMetricValues, request)
-        return response
+        return self._call(self._stub.ListMetricValues, request)

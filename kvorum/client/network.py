@@ -17,8 +17,7 @@ class NetworkApi:
 
     def get(self, *, node: str = "") -> pb.GetNetworkResponse:
         request = pb.GetNetworkRequest(node=node and f"nodes/{node}")
-        response: pb.GetNetworkResponse = self._call(self._stub.GetNetwork, request)
-        return response
+        return self._call(self._stub.GetNetwork, request)
 
     def create(self, iface: str, settings: Mapping[str, str], *, node: str = "") -> None:
         request = pb.CreateInterfaceRequest(iface=iface, settings=settings, node=node and f"nodes/{node}")
@@ -57,8 +56,7 @@ class NetworkApi:
 
     def hosts(self, *, node: str = "") -> pb.GetHostsFileResponse:
         request = pb.GetHostsFileRequest(node=node and f"nodes/{node}")
-        response: pb.GetHostsFileResponse = self._call(self._stub.GetHostsFile, request)
-        return response
+        return self._call(self._stub.GetHostsFile, request)
 
     def set_hosts(self, data: str, *, node: str = "", digest: str = "") -> None:
         request = pb.UpdateHostsFileRequest(data=data, node=node and f"nodes/{node}", digest=digest)

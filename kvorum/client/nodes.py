@@ -19,13 +19,11 @@ class NodeApi:
     def facts(self, node: str = "") -> pb.GetNodeFactsResponse:
         """Return a node's version, kernel, processors and boot mode."""
         request = pb.GetNodeFactsRequest(node=node and node_resource(node))
-        response: pb.GetNodeFactsResponse = self._call(self._stub.GetNodeFacts, request)
-        return response
+        return self._call(self._stub.GetNodeFacts, request)
 
     def time(self, node: str = "") -> pb.GetNodeTimeResponse:
         request = pb.GetNodeTimeRequest(node=node and node_resource(node))
-        response: pb.GetNodeTimeResponse = self._call(self._stub.GetNodeTime, request)
-        return response
+        return self._call(self._stub.GetNodeTime, request)
 
     def set_time_zone(self, node: str, zone: str) -> None:
         request = pb.SetNodeTimeZoneRequest(node=node and node_resource(node), timezone=zone)

@@ -25,8 +25,7 @@ class NotificationApi:
 
     def list(self) -> Sequence[pb.NotificationEntry]:
         request = pb.ListNotificationEntriesRequest()
-        response: pb.ListNotificationEntriesResponse = self._call(self._stub.ListNotificationEntries, request)
-        return response.entries
+        return self._call(self._stub.ListNotificationEntries, request).entries
 
     def create(self, kind: str, name: str, options: Options) -> None:
         """Create a target or matcher. `kind` is sendmail, smtp, gotify, webhook or matcher."""

@@ -17,8 +17,7 @@ class OptionsApi:
         self._stub = OptionsServiceStub(connection.channel)
 
     def get(self) -> pb.GetClusterOptionsResponse:
-        response: pb.GetClusterOptionsResponse = self._call(self._stub.GetClusterOptions, pb.GetClusterOptionsRequest())
-        return response
+        return self._call(self._stub.GetClusterOptions, pb.GetClusterOptionsRequest())
 
     def update(self, settings: Mapping[str, str], *, expected_version: int | None = None) -> list[str]:
         """Change datacenter settings and return the warnings. An empty value deletes its key. Raises InvalidInput."""
@@ -27,8 +26,7 @@ class OptionsApi:
 
     def get_node(self, node: str) -> pb.GetNodeOptionsResponse:
         request = pb.GetNodeOptionsRequest(node=node_resource(node))
-        response: pb.GetNodeOptionsResponse = self._call(self._stub.GetNodeOptions, request)
-        return response
+        return self._call(self._stub.GetNodeOptions, request)
 
     def update_node(self, node: str, settings: Mapping[str, str], *, expected_version: int | None = None) -> list[str]:
         """Like `update`, for a node's settings."""

@@ -19,8 +19,7 @@ class QuotaApi:
 
     def list(self, pool: str = "") -> Sequence[pb.PoolQuota]:
         """Return the limits and usage of one pool, or of all pools that have a quota."""
-        response: pb.ListPoolQuotasResponse = self._call(self._stub.ListPoolQuotas, pb.ListPoolQuotasRequest(pool=pool))
-        return response.quotas
+        return self._call(self._stub.ListPoolQuotas, pb.ListPoolQuotasRequest(pool=pool)).quotas
 
     def update(self, pool: str, limits: Mapping[str, str], *, delete: Sequence[str] = ()) -> None:
         """Set limits such as `{"memory": "64G"}`, and remove those in `delete`."""

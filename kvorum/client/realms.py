@@ -20,14 +20,12 @@ class RealmApi:
         self._access = AccessServiceStub(connection.channel)
 
     def list(self) -> Sequence[access_pb2.Realm]:
-        response: access_pb2.ListRealmsResponse = self._call(self._access.ListRealms, access_pb2.ListRealmsRequest())
-        return response.realms
+        return self._call(self._access.ListRealms, access_pb2.ListRealmsRequest()).realms
 
     def get(self, realm: str) -> realm_pb2.RealmConfig:
         """Return a realm's configuration. Raises NotFound."""
         request = realm_pb2.GetRealmRequest(realm=realm)
-        response: realm_pb2.GetRealmResponse = self._call(self._stub.GetRealm, request)
-        return response.realm
+        return self._call(self._stub.GetRealm, request).realm
 
     def create(
         self, realm: str, kind: str, options: Mapping[str, str], *, secret: str = "", check_connection: bool = False
@@ -74,14 +72,12 @@ class RealmApi:
         request = realm_pb2.SyncRealmRequest(
             realm=realm, scope=scope, enable_new=enable_new, remove_vanished=remove_vanished, dry_run=dry_run
         )
-        response: realm_pb2.SyncRealmResponse = self._call(self._stub.SyncRealm, request)
-        return response.upid
+        return self._call(self._stub.SyncRealm, request).upid
 
     def jobs(self, job: str = "") -> Sequence[realm_sync_pb2.RealmSyncJob]:
         """Return all sync jobs, or only `job`. Raises NotFound."""
         request = realm_sync_pb2.ListRealmSyncJobsRequest(id=job)
-        response: realm_sync_pb2.ListRealmSyncJobsResponse = self._call(self._jobs.ListRealmSyncJobs, request)
-        return response.jobs
+        return self._call(self._jobs.ListRealmSyncJobs, request).jobs
 
     def create_job(self, job: str, realm: str, options: Mapping[str, str]) -> None:
         """Create a sync job with `options` as in jobs.cfg. Raises AlreadyExists or InvalidInput."""
@@ -99,5 +95,4 @@ class RealmApi:
     def run_job(self, job: str) -> str:
         """Start a run of a sync job and return its UPID. Raises Refused if one is in progress."""
         request = realm_sync_pb2.RunRealmSyncJobRequest(id=job)
-        response: realm_sync_pb2.RunRealmSyncJobResponse = self._call(self._jobs.RunRealmSyncJob, request)
-        return response.task
+        return self._call(self._jobs.RunRealmSyncJob, request).task

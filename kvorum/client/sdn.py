@@ -17,8 +17,7 @@ class SdnApi:
 
     def list(self) -> pb.ListSdnObjectsResponse:
         request = pb.ListSdnObjectsRequest()
-        response: pb.ListSdnObjectsResponse = self._call(self._stub.ListSdnObjects, request)
-        return response
+        return self._call(self._stub.ListSdnObjects, request)
 
     def create(self, name: str, settings: Mapping[str, str]) -> None:
         request = pb.CreateSdnObjectRequest(name=name, settings=settings)
@@ -48,13 +47,11 @@ class SdnApi:
 
     def status(self, *, node: str = "") -> pb.GetSdnStatusResponse:
         request = pb.GetSdnStatusRequest(node=node and f"nodes/{node}")
-        response: pb.GetSdnStatusResponse = self._call(self._stub.GetSdnStatus, request)
-        return response
+        return self._call(self._stub.GetSdnStatus, request)
 
     def addresses(self) -> pb.ListSdnAddressesResponse:
         request = pb.ListSdnAddressesRequest()
-        response: pb.ListSdnAddressesResponse = self._call(self._stub.ListSdnAddresses, request)
-        return response
+        return self._call(self._stub.ListSdnAddresses, request)
 
     def reserve(self, name: str, ip: str, mac: str = "") -> None:
         request = pb.ReserveSdnAddressRequest(name=name, ip=ip, mac=mac)

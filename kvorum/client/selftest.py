@@ -43,7 +43,7 @@ class SelftestApi:
     def report(self, node: str = "") -> pb.SelftestReport | None:
         """Return the report of the node's latest self-test, or None if it has never run one."""
         request = pb.GetSelftestReportRequest(node=node and node_resource(node))
-        response: pb.GetSelftestReportResponse = self._call(self._stub.GetSelftestReport, request)
+        response = self._call(self._stub.GetSelftestReport, request)
         return response.report if response.HasField("report") else None
 
     def suspend_keeper(self, node: str, vmid: int) -> str:

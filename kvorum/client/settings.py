@@ -15,11 +15,9 @@ class SettingsApi:
         self._stub = SettingsServiceStub(connection.channel)
 
     def get(self) -> pb.GetSettingsResponse:
-        response: pb.GetSettingsResponse = self._call(self._stub.GetSettings, pb.GetSettingsRequest())
-        return response
+        return self._call(self._stub.GetSettings, pb.GetSettingsRequest())
 
     def update(self, *, reason: str = "", **settings: int) -> pb.Settings:
         """Update limits by field name, as in `update(history_days=30)`. Raises InvalidInput."""
         request = pb.UpdateSettingsRequest(settings=pb.Settings(**settings), reason=reason)
-        response: pb.UpdateSettingsResponse = self._call(self._stub.UpdateSettings, request)
-        return response.settings
+        return self._call(self._stub.UpdateSettings, request).settings

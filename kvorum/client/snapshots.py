@@ -17,13 +17,11 @@ class SnapshotApi:
 
     def list(self, vmid: int) -> pb.ListSnapshotsResponse:
         request = pb.ListSnapshotsRequest(name=guest_resource(vmid))
-        response: pb.ListSnapshotsResponse = self._call(self._stub.ListSnapshots, request)
-        return response
+        return self._call(self._stub.ListSnapshots, request)
 
     def get(self, vmid: int, name: str) -> pb.GetSnapshotResponse:
         request = pb.GetSnapshotRequest(name=guest_resource(vmid), snapshot=name)
-        response: pb.GetSnapshotResponse = self._call(self._stub.GetSnapshot, request)
-        return response
+        return self._call(self._stub.GetSnapshot, request)
 
     def create(
         self, vmid: int, name: str, *, description: str = "", with_ram: bool = False, idempotency_key: str = ""

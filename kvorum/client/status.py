@@ -18,13 +18,11 @@ class StatusApi:
 
     def get(self, key: str, *, node: str = "") -> pb.GetStatusResponse:
         """Return one status value, by default from the connected node. Raises NotFound."""
-        response: pb.GetStatusResponse = self._call(self._stub.GetStatus, pb.GetStatusRequest(node=node, key=key))
-        return response
+        return self._call(self._stub.GetStatus, pb.GetStatusRequest(node=node, key=key))
 
     def list(self, *, node: str = "", prefix: str = "", with_values: bool = False) -> pb.ListStatusResponse:
         request = pb.ListStatusRequest(node=node, prefix=prefix, with_values=with_values)
-        response: pb.ListStatusResponse = self._call(self._stub.ListStatus, request)
-        return response
+        return self._call(self._stub.ListStatus, request)
 
     def watch(self, *, node: str = "", prefix: str = "") -> Iterator[pb.WatchStatusResponse]:
         """Stream the current status and then each change, until the iterator is closed."""
@@ -32,5 +30,4 @@ class StatusApi:
 
     def log(self, *, limit: int = 50, user: str = "") -> Sequence[pb.LogLine]:
         """Return cluster log lines, newest first."""
-        response: pb.ListLogResponse = self._call(self._stub.ListLog, pb.ListLogRequest(limit=limit, user=user))
-        return response.lines
+        return self._call(self._stub.ListLog, pb.ListLogRequest(limit=limit, user=user)).lines

@@ -25,12 +25,11 @@ class StorageApi:
     def status(self) -> list[overview_pb2.StorageOverview]:
         """Return the storage usage last reported by each node."""
         request = overview_pb2.ListResourcesRequest()
-        response: overview_pb2.ListResourcesResponse = self._call(self._overview.ListResources, request)
-        return list(response.storages)
+        return list(self._call(self._overview.ListResources, request).storages)
 
     def problems(self) -> list[str]:
         """Return the errors and warnings in storage.cfg, as `FILE:LINE: cause`."""
-        response: pb.ListStoragesResponse = self._call(self._stub.ListStorages, pb.ListStoragesRequest())
+        response = self._call(self._stub.ListStorages, pb.ListStoragesRequest())
         return [*response.problems, *(problem for storage in response.storages for problem in storage.problems)]
 
     def scan(
@@ -53,8 +52,7 @@ class StorageApi:
     def zfs_pool(self, name: str, *, node: str = "") -> node_pb.GetZfsPoolResponse:
         """Return a ZFS pool's state and devices."""
         request = node_pb.GetZfsPoolRequest(node=node, name=name)
-        response: node_pb.GetZfsPoolResponse = self._call(self._node.GetZfsPool, request)
-        return response
+        return self._call(self._node.GetZfsPool, request)
 
     def initialize(
         self, name: str, kind: str, devices: Sequence[str], options: Mapping[str, str] | None = None, *, node: str = ""
@@ -71,17 +69,14 @@ class StorageApi:
         return list(self._call(self._node.ListOrphanedVolumes, request).volumes)
 
     def list(self) -> list[pb.Storage]:
-        response: pb.ListStoragesResponse = self._call(self._stub.ListStorages, pb.ListStoragesRequest())
-        return list(response.storages)
+        return list(self._call(self._stub.ListStorages, pb.ListStoragesRequest()).storages)
 
     def get(self, name: str) -> pb.Storage:
-        response: pb.GetStorageResponse = self._call(self._stub.GetStorage, pb.GetStorageRequest(storage=name))
-        return response.storage
+        return self._call(self._stub.GetStorage, pb.GetStorageRequest(storage=name)).storage
 
     def add(self, name: str, kind: str, options: Mapping[str, str]) -> pb.Storage:
         request = pb.CreateStorageRequest(storage=name, type=kind, options=dict(options))
-        response: pb.CreateStorageResponse = self._call(self._stub.CreateStorage, request, timeout_s=90.0)
-        return response.storage
+        return self._call(self._stub.CreateStorage, request, timeout_s=90.0).storage
 
     def update(
         self, name: str, options: Mapping[str, str], *, delete_keys: Sequence[str] = (), expected_version: int = 0
@@ -89,8 +84,7 @@ class StorageApi:
         request = pb.UpdateStorageRequest(
             storage=name, options=dict(options), delete_keys=delete_keys, expected_version=expected_version
         )
-        response: pb.UpdateStorageResponse = self._call(self._stub.UpdateStorage, request)
-        return response.storage
+        return self._call(self._stub.UpdateStorage, request).storage
 
     def remove(self, name: str, *, force: bool = False) -> None:
         """Remove a storage definition, keeping its data. `force` allows this while guests have volumes on it."""

@@ -18,16 +18,13 @@ class StoreApi:
         self._stub = StoreServiceStub(connection.channel)
 
     def get(self, path: str, *, linearizable: bool = False) -> pb.Entry:
-        response: pb.GetEntryResponse = self._call(
-            self._stub.GetEntry, pb.GetEntryRequest(path=path, linearizable=linearizable)
-        )
-        return response.entry
+        return self._call(self._stub.GetEntry, pb.GetEntryRequest(path=path, linearizable=linearizable)).entry
 
     def list(self, path: str = "", *, recursive: bool = False, with_content: bool = False) -> Iterator[pb.Entry]:
         """Iterate over a directory's entries in path order, fetching pages as needed."""
         request = pb.ListEntriesRequest(path=path, recursive=recursive, with_content=with_content)
         while True:
-            response: pb.ListEntriesResponse = self._call(self._stub.ListEntries, request)
+            response = self._call(self._stub.ListEntries, request)
             yield from response.entries
             if not response.next_page_token:
                 return
@@ -61,15 +58,13 @@ class StoreApi:
             reason=reason,
             fencing=_fencing(fencing),
         )
-        response: pb.WriteEntryResponse = self._call(self._stub.WriteEntry, request)
-        return response.entry
+        return self._call(self._stub.WriteEntry, request).entry
 
     def mkdir(self, path: str, *, parents: bool = False, reason: str = "") -> pb.Entry:
         request = pb.WriteEntryRequest(
             path=path, directory=True, parents=parents, precondition=pb.Precondition(absent=True), reason=reason
         )
-        response: pb.WriteEntryResponse = self._call(self._stub.WriteEntry, request)
-        return response.entry
+        return self._call(self._stub.WriteEntry, request).entry
 
     def move(
         self,
@@ -89,8 +84,7 @@ class StoreApi:
             reason=reason,
             fencing=_fencing(fencing),
         )
-        response: pb.MoveEntryResponse = self._call(self._stub.MoveEntry, request)
-        return response.entry
+        return self._call(self._stub.MoveEntry, request).entry
 
     def delete(
         self,

@@ -34,8 +34,7 @@ class SystemApi:
 
     def versions(self, node: str = "") -> pb.ListPackageVersionsResponse:
         request = pb.ListPackageVersionsRequest(node=_node(node))
-        response: pb.ListPackageVersionsResponse = self._call(self._stub.ListPackageVersions, request)
-        return response
+        return self._call(self._stub.ListPackageVersions, request)
 
     def reboot_reasons(self, node: str = "") -> list[str]:
         """Return why the node needs a reboot, or an empty list."""
@@ -43,8 +42,7 @@ class SystemApi:
 
     def repositories(self, node: str = "") -> pb.ListAptRepositoriesResponse:
         request = pb.ListAptRepositoriesRequest(node=_node(node))
-        response: pb.ListAptRepositoriesResponse = self._call(self._stub.ListAptRepositories, request)
-        return response
+        return self._call(self._stub.ListAptRepositories, request)
 
     def set_repository(self, path: str, index: int, *, enabled: bool, digest: str = "", node: str = "") -> None:
         request = pb.UpdateAptRepositoryRequest(
@@ -61,9 +59,7 @@ class SystemApi:
         return str(self._call(self._stub.ControlSystemService, request, idempotency_key=idempotency_key).task)
 
     def journal(self, request: pb.ListJournalEntriesRequest) -> pb.ListJournalEntriesResponse:
-        response: pb.ListJournalEntriesResponse = self._call(self._stub.ListJournalEntries, request)
-        return response
+        return self._call(self._stub.ListJournalEntries, request)
 
     def syslog(self, request: pb.GetSyslogRequest) -> pb.GetSyslogResponse:
-        response: pb.GetSyslogResponse = self._call(self._stub.GetSyslog, request)
-        return response
+        return self._call(self._stub.GetSyslog, request)

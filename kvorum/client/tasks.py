@@ -21,8 +21,7 @@ class TaskApi:
         self._stub = TaskServiceStub(connection.channel)
 
     def get(self, upid: str) -> pb.Task:
-        response: pb.GetTaskResponse = self._call(self._stub.GetTask, pb.GetTaskRequest(upid=upid))
-        return response.task
+        return self._call(self._stub.GetTask, pb.GetTaskRequest(upid=upid)).task
 
     def follow(
         self, upid: str, *, from_line: int = 0, is_live: bool = True, timeout_s: float | None = None
@@ -37,7 +36,7 @@ class TaskApi:
     def wait(self, upid: str, *, timeout_s: int = DEFAULT_WAIT_S) -> pb.Task:
         """Wait for a task and return it. Raises TaskFailed, Cancelled, or Timeout if it is still running."""
         request = pb.WaitTaskRequest(upid=upid, timeout_seconds=timeout_s)
-        response: pb.WaitTaskResponse = self._call(self._stub.WaitTask, request, timeout_s=timeout_s + 10)
+        response = self._call(self._stub.WaitTask, request, timeout_s=timeout_s + 10)
         require_success(response.task)
         return response.task
 
@@ -47,13 +46,11 @@ class TaskApi:
     def log_page(self, upid: str, *, start: int = 0, limit: int = 0) -> pb.GetTaskLogResponse:
         """Return up to `limit` log lines (default 50) after line `start`. A short page does not imply the end."""
         request = pb.GetTaskLogRequest(upid=upid, start=start, limit=limit)
-        response: pb.GetTaskLogResponse = self._call(self._stub.GetTaskLog, request)
-        return response
+        return self._call(self._stub.GetTaskLog, request)
 
     def page(self, request: pb.ListTasksRequest) -> pb.ListTasksResponse:
         """Return one page of matching tasks, with the total count and the unreachable nodes."""
-        response: pb.ListTasksResponse = self._call(self._stub.ListTasks, request)
-        return response
+        return self._call(self._stub.ListTasks, request)
 
     def each(self, request: pb.ListTasksRequest | None = None) -> Iterator[pb.Task]:
         """Iterate over matching tasks from all nodes, newest first, fetching pages as needed."""

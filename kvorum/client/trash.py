@@ -20,20 +20,16 @@ class TrashApi:
     def list(self, *, storage: str = "", vmid: int = 0) -> list[pb.TrashEntry]:
         """Return the entries, newest first."""
         request = pb.ListTrashEntriesRequest(storage=storage, vmid=vmid)
-        response: pb.ListTrashEntriesResponse = self._call(self._stub.ListTrashEntries, request)
-        return list(response.entries)
+        return list(self._call(self._stub.ListTrashEntries, request).entries)
 
     def recover(self, entry: str, *, vmid: int = 0, node: str = "", idempotency_key: str = "") -> str:
         """Recreate a deleted guest, or give a deleted volume to a guest as an unused disk. Return the task's UPID."""
         request = pb.RecoverTrashEntryRequest(id=entry, vmid=vmid, node=node and node_resource(node))
-        response: pb.RecoverTrashEntryResponse = self._call(
-            self._stub.RecoverTrashEntry, request, idempotency_key=idempotency_key
-        )
-        return response.task
+        return self._call(self._stub.RecoverTrashEntry, request, idempotency_key=idempotency_key).task
 
     def purge(self, entry: str, *, idempotency_key: str = "") -> str:
         """Delete an entry's volumes permanently. Return the task's UPID."""
-        response: pb.DeleteTrashEntryResponse = self._call(
+        response = self._call(
             self._stub.DeleteTrashEntry, pb.DeleteTrashEntryRequest(id=entry), idempotency_key=idempotency_key
         )
         return response.task

@@ -38,7 +38,7 @@ class UpdateApi:
 
     def get(self) -> pb.ClusterUpdate | None:
         """Return the current or latest update."""
-        response: pb.GetClusterUpdateResponse = self._call(self._stub.GetClusterUpdate, pb.GetClusterUpdateRequest())
+        response = self._call(self._stub.GetClusterUpdate, pb.GetClusterUpdateRequest())
         return response.update if response.HasField("update") else None
 
     def follow(self, update: pb.ClusterUpdate) -> Iterator[pb.ClusterUpdate]:

@@ -28,21 +28,16 @@ class VolumeApi:
 
     def list(self, storage: str, *, node: str = "", content: str = "", vmid: int = 0) -> list[pb.Volume]:
         request = pb.ListVolumesRequest(node=_node(node), storage=storage, content=content, vmid=vmid)
-        response: pb.ListVolumesResponse = self._call(self._stub.ListVolumes, request)
-        return list(response.volumes)
+        return list(self._call(self._stub.ListVolumes, request).volumes)
 
     def get(self, volid: str, *, node: str = "") -> pb.Volume:
         request = pb.GetVolumeRequest(node=_node(node), volid=volid)
-        response: pb.GetVolumeResponse = self._call(self._stub.GetVolume, request)
-        return response.volume
+        return self._call(self._stub.GetVolume, request).volume
 
     def remove(self, volid: str, *, node: str = "", idempotency_key: str = "") -> str:
         """Delete a volume. Return the task's UPID."""
         request = pb.DeleteVolumeRequest(node=_node(node), volid=volid)
-        response: pb.DeleteVolumeResponse = self._call(
-            self._stub.DeleteVolume, request, idempotency_key=idempotency_key
-        )
-        return response.task
+        return self._call(self._stub.DeleteVolume, request, idempotency_key=idempotency_key).task
 
     def copy(self, volid: str, target: str, *, node: str = "", target_node: str = "", idempotency_key: str = "") -> str:
         """Copy a guest volume to the new volume ID `target`. Return the task's UPID."""
@@ -64,8 +59,7 @@ class VolumeApi:
                 told(sent)
             yield pb.UploadVolumeRequest(end=pb.UploadVolumeRequest.End())
 
-        response: pb.UploadVolumeResponse = self._call(self._stub.UploadVolume, requests(), timeout_s=FILE_S)
-        return response.volid
+        return self._call(self._stub.UploadVolume, requests(), timeout_s=FILE_S).volid
 
     def download(self, volid: str, *, node: str = "") -> Iterator[pb.DownloadVolumeResponse]:
         """Stream a volume's content in chunks. The first chunk includes the total size."""
@@ -88,14 +82,12 @@ class VolumeApi:
             packed = pb.FetchCompressedVolumeRequest(file=file, url=url, insecure=insecure, compression=compression)
             return str(self._call(self._stub.FetchCompressedVolume, packed, idempotency_key=idempotency_key).task)
         request = pb.FetchVolumeRequest(file=file, url=url, insecure=insecure)
-        response: pb.FetchVolumeResponse = self._call(self._stub.FetchVolume, request, idempotency_key=idempotency_key)
-        return response.task
+        return self._call(self._stub.FetchVolume, request, idempotency_key=idempotency_key).task
 
     def look_at(self, url: str, *, node: str = "", insecure: bool = False) -> pb.GetUrlMetadataResponse:
         """Return the file name, MIME type and size that the server reports for a URL."""
         request = pb.GetUrlMetadataRequest(node=_node(node), url=url, insecure=insecure)
-        response: pb.GetUrlMetadataResponse = self._call(self._stub.GetUrlMetadata, request, timeout_s=60.0)
-        return response
+        return self._call(self._stub.GetUrlMetadata, request, timeout_s=60.0)
 
 
 def _node(name: str) -> str:
