@@ -85,8 +85,8 @@ test-store: $(STAMP)/dev ## run all store tests
 	    tests/fault $(wildcard tests/cluster/test_store_*.py) tests/cluster/test_log_on_ext4.py $(ARGS)
 
 test-ha: $(STAMP)/dev ## run all HA tests
-	$(BIN)/python -m pytest --soak tests/unit/ha $(wildcard tests/property/test_ha_*.py) tests/unit/agent/services/test_ha.py \
-	    tests/unit/kvorum/cli/test_ha.py tests/unit/lab/test_double_run_detector.py tests/unit/lab/test_watchdog.py \
+	$(BIN)/python -m pytest --soak tests/unit/ha $(wildcard tests/property/test_ha_*.py) tests/unit/agent/services/availability/test_ha.py \
+	    tests/unit/kvorum/cli/availability/test_ha.py tests/unit/lab/test_double_run_detector.py tests/unit/lab/test_watchdog.py \
 	    tests/sim/ha tests/sim/scenarios tests/fault_ha tests/cluster/test_ha_lab.py \
 	    tests/cluster/test_redfish_fencing.py tests/cluster/test_scsi_fencing.py $(ARGS)
 

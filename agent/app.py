@@ -45,8 +45,9 @@ INDEX_TIMEOUT_S = 1.0
 
 
 def service_modules() -> list[ModuleType]:
-    """Return the modules of `agent.services` that have a `register` function, in alphabetical order."""
-    modules = (import_module(found.name) for found in pkgutil.iter_modules(services.__path__, "agent.services."))
+    """Return the modules below `agent.services` that have a `register` function, by name and regardless of area."""
+    names = (found.name for found in pkgutil.walk_packages(services.__path__, "agent.services."))
+    modules = map(import_module, sorted(names, key=lambda name: name.rpartition(".")[2]))
     return [module for module in modules if hasattr(module, "register")]
 
 

@@ -11,7 +11,7 @@ from dataclasses import replace
 
 from gateway.call import Call
 from gateway.envelope import TaskWaitResult
-from gateway.handlers.tasks import task_status
+from gateway.handlers.monitoring.tasks import task_status
 from gateway.operation import Operation
 from gateway.schema import Schema, Value, integer
 from kvorum.errors import KvorumError, Timeout, Unreachable

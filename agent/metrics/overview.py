@@ -1,6 +1,6 @@
 """Parses guest configs, storage.cfg and published metrics for the cluster resource overview.
 
-Pure. `agent.services.overview` fetches the data, and the access policy filters the result.
+Pure. `agent.services.monitoring.overview` fetches the data, and the access policy filters the result.
 """
 
 from collections.abc import Mapping, Sequence

@@ -3,7 +3,7 @@
 A token is one line of text with a secret, an expiry time and the hash of the cluster CA. Both sides derive the same
 P-256 key and certificate from these (HKDF, RFC 5869). The issuer stores only the certificate and the joining node
 authenticates in the TLS handshake, so the secret is never sent. Editing the expiry or CA hash changes the key and
-invalidates the token. `agent.services.cluster` stores and redeems tokens.
+invalidates the token. `agent.services.nodes.cluster` stores and redeems tokens.
 """
 
 import base64

@@ -12,7 +12,7 @@ from agent import main
 from agent.guests.inventory import parse_guest_path
 from kvorum.errors import NotFound
 
-SOURCE, SERVICE = "agent.migration.source", "agent.services.migration"
+SOURCE, SERVICE = "agent.migration.source", "agent.services.guests.migration"
 DIRECTORY = Path("/run/breakpoints")
 
 

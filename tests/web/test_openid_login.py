@@ -9,7 +9,7 @@ from playwright.sync_api import expect
 
 from lab import syscalls
 
-from unit.agent.services.test_openid import SECRET, Idp
+from unit.agent.services.access.test_openid import SECRET, Idp
 
 
 @pytest.fixture

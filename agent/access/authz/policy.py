@@ -56,8 +56,8 @@ def _applied(request: Any, _acl_index: Any) -> Iterator[Requirement]:
 
 def _collect() -> dict[str, Rule]:
     found: dict[str, Rule] = {}
-    for module in pkgutil.iter_modules(rules.__path__, f"{rules.__name__}."):
-        for method, rule in import_module(module.name).RULES.items():
+    for module in pkgutil.walk_packages(rules.__path__, f"{rules.__name__}."):
+        for method, rule in () if module.ispkg else import_module(module.name).RULES.items():
             assert method not in found, f"{method} has two rules"
             found[method] = rule
     return found

@@ -1,6 +1,6 @@
 """Examples for FirewallService and its routes."""
 
-from gateway.handlers.firewall import OPERATIONS
+from gateway.handlers.networking.firewall import OPERATIONS
 from kvorum.v1 import firewall_pb2 as pb
 
 _CONTENT = b"[RULES]\nIN DROP\n[ALIASES]\nold 192.0.2.1\n[IPSET old]\n192.0.2.1\n[group old]\nIN DROP\n"

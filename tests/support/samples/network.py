@@ -1,6 +1,6 @@
 """Examples for NetworkService, SdnService and their routes."""
 
-from gateway.handlers import network, sdn
+from gateway.handlers.networking import network, sdn
 from kvorum.v1 import network_pb2, sdn_pb2
 
 _BRIDGE = {"type": "bridge", "method": "manual", "method6": "manual", "autostart": "1"}

@@ -19,7 +19,7 @@ from agent.access.caller import GATEWAY_CALLER, LOCAL_ROOT, Caller, CallerKind, 
 from agent.access.user_edits import TokenSpec, UserSpec
 from agent.access.user_store import UserStore
 from agent.rpc.server import Services, listen_locally
-from agent.services import history, lock, settings, store
+from agent.services.configuration import history, lock, settings, store
 from agent.store.connection import LocalClusterfs
 from clusterfs.replica.proposer import Proposer
 from clusterfs.replica.state_machine import StoreMachine

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from gateway.handlers.guest_options import SETTINGS
+from gateway.handlers.guests.guest_options import SETTINGS
 from gateway.openapi import document, operation_id
 from gateway.operation import METHODS, Operation
 from gateway.privileges import privileges_of

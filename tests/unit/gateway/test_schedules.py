@@ -2,7 +2,7 @@
 
 import pytest
 
-from gateway.handlers.schedules import next_runs
+from gateway.handlers.storages.schedules import next_runs
 from kvorum.errors import InvalidInput
 
 # Friday, 1 January 2027, 00:00 UTC.

@@ -8,7 +8,7 @@ import pytest
 
 from agent.access.authn.secret_files import REVOKED_TICKETS
 from agent.access.cache import AccessCache
-from agent.services import access_messages
+from agent.services.access import access_messages
 from agent.store.connection import LocalClusterfs
 from kvorum.config import user_cfg
 from kvorum.v1 import store_pb2

@@ -7,7 +7,7 @@ from typing import Any
 from agent.access.caller import Caller, CallerKind, calling_as, forwarded, with_claims
 from agent.background import Background
 from agent.context import AgentContext
-from agent.services.console import CHUNK_BYTES, ConsoleService, _write
+from agent.services.guests.console import CHUNK_BYTES, ConsoleService, _write
 from agent.tasks import TaskRunner
 from kvorum.errors import Unauthenticated
 from kvorum.v1 import console_pb2 as pb

@@ -8,7 +8,7 @@ import pytest
 
 from agent.access.audit_log import request_fields
 from agent.firewall.files import check_sdn_change
-from agent.services.firewall import FirewallService
+from agent.services.networking.firewall import FirewallService
 from kvorum.config import sdn
 from kvorum.errors import AlreadyExists, InvalidInput, NotFound, Refused, StaleVersion
 from kvorum.v1 import firewall_pb2 as pb

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from agent.access.authz.rules.firewall import RULES
+from agent.access.authz.rules.networking.firewall import RULES
 from agent.firewall import files, rollbacks
 from kvorum.errors import Refused
 from kvorum.firewall.scope import CLUSTER

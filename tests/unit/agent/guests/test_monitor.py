@@ -20,7 +20,7 @@ from agent.hypervisors.driver import RunState
 from agent.hypervisors.kvm import monitor, monitor_commands
 from agent.hypervisors.kvm.connection import LibvirtConnection
 from agent.hypervisors.kvm.monitor_commands import Access, audit_text, parse, parse_screendump, shown_output
-from agent.services.vm import VmService
+from agent.services.guests.vm import VmService
 from agent.tasks import TaskRunner
 from ha.lease_state import LeaseState
 from kvorum.config.user_cfg import UserConfig

@@ -19,7 +19,7 @@ from agent.guests.quotas.pools import loosened_quotas, parse_pools
 from agent.guests.templates import make_template
 from agent.guests.update import update_guest
 from agent.hypervisors.driver import RunState
-from agent.services.new_guest import checked_reservation
+from agent.services.guests.new_guest import checked_reservation
 from agent.snapshots.create import SnapshotSpec, create_snapshot
 from agent.snapshots.rollback import rollback_snapshot
 from agent.storage import Storages

@@ -15,11 +15,12 @@ from agent.access.caller import LOCAL_ROOT, Caller, CallerKind, calling_as
 from agent.background import Background
 from agent.context import AgentContext
 from agent.hypervisors.driver import RunState
-from agent.services import cluster_tasks, hung_starts
+from agent.services import cluster_tasks
+from agent.services.availability import hung_starts
+from agent.services.availability.hung_starts import HungStarts
 from agent.services.forwarding import Forwarding
-from agent.services.guest import GuestService
-from agent.services.hung_starts import HungStarts
-from agent.services.task import TaskService
+from agent.services.guests.guest import GuestService
+from agent.services.monitoring.task import TaskService
 from agent.tasks import TaskHandle, TaskRecord, TaskRunner, TaskState, UndoStep, Upid, summaries
 from kvorum.errors import AlreadyExists, InvalidInput, Locked, NotFound, Refused, Unreachable
 from kvorum.ids import Vmid

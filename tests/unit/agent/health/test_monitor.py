@@ -16,8 +16,8 @@ from agent.events.detector import Kind
 from agent.events.filters import may_see
 from agent.health import cluster_rules, exposition, node_rules
 from agent.health.model import Finding, Notify, Severity
-from agent.services.event import kinds_of
-from agent.services.health import HealthService
+from agent.services.monitoring.event import kinds_of
+from agent.services.monitoring.health import HealthService
 from agent.storage.monitor import Health
 from ha.status import State
 from kvorum.config.user_cfg import UserConfig

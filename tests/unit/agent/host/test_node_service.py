@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from agent.access.caller import LOCAL_ROOT, calling_as
-from agent.services.node import NodeService
+from agent.services.nodes.node import NodeService
 from kvorum.errors import Unreachable, Unsupported
 from kvorum.v1 import node_pb2
 

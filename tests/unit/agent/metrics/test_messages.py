@@ -4,7 +4,7 @@ import math
 from array import array
 
 from agent.metrics.recorder import Graph
-from agent.services.metrics import fill_gaps, to_message
+from agent.services.monitoring.metrics import fill_gaps, to_message
 
 
 def graph(**points: tuple[float, float]) -> Graph:

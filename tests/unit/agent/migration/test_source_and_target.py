@@ -15,7 +15,7 @@ from agent.migration.source_recovery import recover_outgoing
 from agent.migration.state_machine import CopyState, Owner
 from agent.migration.target_recovery import RecoveryAction, decide, recover_incoming, recover_orphans
 from agent.migration.task import migrate_guest
-from agent.services.migration import MigrationService
+from agent.services.guests.migration import MigrationService
 from agent.tasks import TaskRunner, TaskState
 from ha.lease_state import LeaseState
 from kvorum.errors import CommandFailed, NoQuorum, NotFound, OutcomeUnknown, Refused

@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import socket
 from collections.abc import AsyncIterator, Iterator
-from importlib import import_module
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -13,9 +12,9 @@ import grpc
 import pytest
 import pytest_asyncio
 
-from agent.app import Agent
+from agent.app import Agent, service_modules
 from agent.context import Paths
-from agent.services import acme
+from agent.services.nodes import acme
 from kvorum import errors
 from kvorum.node import Pki
 from kvorum.rpc import from_rpc_error, to_status
@@ -289,7 +288,8 @@ class FakeNode:
         self.files = StoreServiceStub(self.channel)
 
     def _make_agent(self) -> Agent:
-        modules = [import_module(f"agent.services.{name}") for name in SERVICES] + list(self.extra)
+        modules = [module for module in service_modules() if module.__name__.rpartition(".")[2] in SERVICES]
+        modules += self.extra
         agent = Agent(paths=self.paths, port=self.world.port, name=lambda: self.name, modules=modules)
         self.tasks = agent.context.tasks
         acme.register(agent.registry, http_port=self.world.http_port)

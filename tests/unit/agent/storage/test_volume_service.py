@@ -18,7 +18,7 @@ from agent.access.caller import LOCAL_ROOT, calling_as
 from agent.background import Background
 from agent.context import AgentContext
 from agent.hypervisors.driver import RunState
-from agent.services.volume import VolumeService
+from agent.services.storages.volume import VolumeService
 from agent.storage import Storages, url_download
 from agent.tasks import TaskRunner, TaskState
 from kvorum.errors import (

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from agent.services.task_messages import to_message
+from agent.services.monitoring.task_messages import to_message
 from agent.tasks import TaskHandle, TaskRunner, TaskState
 from agent.tasks.queue import Queues
 from agent.tasks.queue_state import AccessMode

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from agent.services.access_requests import edit_of
+from agent.services.access.access_requests import edit_of
 from kvorum.cli.configuration.applying import as_rows
 from kvorum.config.tags import TagRules
 from kvorum.config.user_cfg import UserConfig

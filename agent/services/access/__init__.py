@@ -1,0 +1,4 @@
+"""gRPC services for users, groups, roles, permissions, realms, logins, pools and their quotas.
+
+The commands are in `kvorum.cli.access`.
+"""

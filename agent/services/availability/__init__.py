@@ -1,0 +1,4 @@
+"""gRPC services for high availability: resources, rules, groups, maintenance and planning.
+
+The commands are in `kvorum.cli.availability`.
+"""

@@ -1,0 +1,4 @@
+"""gRPC services for the replicated configuration files, with their history, locks and status.
+
+The commands are in `kvorum.cli.configuration`.
+"""

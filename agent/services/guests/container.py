@@ -1,0 +1,50 @@
+"""ContainerService: runs commands in containers, on the node that owns them."""
+
+from collections.abc import AsyncIterator
+from typing import Any
+
+from agent.guests.inventory import GuestKind
+from agent.host.piped import run_piped
+from agent.hypervisors.driver import RunState
+from agent.services.guest_rpc import GuestRpcService
+from agent.services.registry import Registry
+from kvorum.errors import InvalidInput, Refused
+from kvorum.v1 import container_pb2 as pb
+from kvorum.v1 import container_pb2_grpc
+
+COMMAND_BYTES_MAX = 64 << 10
+
+
+def register(registry: Registry) -> None:
+    service = ContainerService(registry.context, registry.guests)
+    container_pb2_grpc.add_ContainerServiceServicer_to_server(service, registry.server)
+
+
+class ContainerService(GuestRpcService, container_pb2_grpc.ContainerServiceServicer):
+    async def RunInContainer(self, request_iterator: Any, context: Any) -> None:  # type: ignore[override]  # noqa: N802
+        first: pb.RunInContainerRequest = await anext(request_iterator)
+        joined = "".join(first.command).encode()
+        if not 0 < len(joined) <= COMMAND_BYTES_MAX or b"\0" in joined:
+            raise InvalidInput("the command must be 1 byte to 64 KiB long, without NUL characters", field="command")
+        file = await self.find(first.name)
+        if file.kind is not GuestKind.container:
+            raise Refused(f"guest {file.vmid} is a VM", remedy="use its guest agent")
+
+        async def requests() -> AsyncIterator[pb.RunInContainerRequest]:
+            yield first
+            async for request in request_iterator:
+                yield request
+
+        if not self._forwarding.is_here(file.node):
+            self._forwarding.require_first_hop(f"guest {file.vmid}")
+            async for response in self._forwarding.duplex(file.node, pb.RunInContainerRequest, requests()):
+                await context.write(response)
+            return
+        if (await self._host.observe(file)).state is not RunState.running:
+            raise Refused(f"container {file.vmid} is not running", remedy="start or resume it")
+        exit_code = await run_piped(
+            self._runtime.containers.exec_command(file.vmid, first.command),
+            (request.stdin async for request in requests()),
+            lambda stdout, stderr: context.write(pb.RunInContainerResponse(stdout=stdout, stderr=stderr)),
+        )
+        await context.write(pb.RunInContainerResponse(exit_code=exit_code))

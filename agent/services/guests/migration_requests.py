@@ -1,0 +1,53 @@
+"""Validation of MigrateGuest requests, and cancellation by a stop request."""
+
+from functools import wraps
+from typing import Any
+
+from agent.guests.inventory import GuestFile
+from agent.migration.preflight import MigrationSpec
+from agent.migration.settings import parse_storage_map
+from agent.migration.task import cancel_migrations, check_migration, plan_for
+from agent.services.guest_rpc import GuestRpcService, Rpc
+from agent.services.guest_runtime import GuestRuntime
+from kvorum.config.options.datacenter import check_network
+from kvorum.ids import guest_resource, parse_guest_resource, parse_node_resource
+from kvorum.v1.guest_pb2 import MigrateGuestRequest
+
+
+async def migration_spec(runtime: GuestRuntime, file: GuestFile, request: MigrateGuestRequest) -> MigrationSpec:
+    """Build a migration spec, raising obvious errors before a task starts. A dry run also asks the target."""
+    spec = MigrationSpec(
+        file.vmid,
+        parse_node_resource(request.target_node, field="target_node"),
+        request.with_local_disks,
+        request.bandwidth_limit,
+        request.restart,
+        storage_map=parse_storage_map(request.target_storage),
+        network=check_network(request.migration_network),
+        shutdown_timeout_s=request.shutdown_timeout_seconds or 60,
+        is_offline_only=request.offline_only,
+        is_forced=request.force,
+        with_connections=not request.without_conntrack_state,
+    )
+    await runtime.require_target(spec.target)
+    if request.validate_only:
+        await check_migration(runtime.source_context, file, spec)
+    else:
+        await plan_for(runtime.host, file, spec)
+    return spec
+
+
+def cancels_migration(rpc: Rpc) -> Rpc:
+    """Cancel the guest's migration before a `guest_task`. If it is too late, the request follows the guest."""
+
+    @wraps(rpc)
+    async def cancelling(self: GuestRpcService, request: Any, context: Any) -> Any:
+        vmid = parse_guest_resource(request.name)
+        if self._tasks.running(str(vmid)):
+            # Reject a request for the wrong node or guest type first.
+            await self.find(request.name)
+            if await cancel_migrations(self._tasks, vmid):
+                request.name = guest_resource(vmid)
+        return await rpc(self, request, context)
+
+    return cancelling

@@ -1,0 +1,106 @@
+"""ImportService: image indexes, OVF appliances and Proxmox VE configurations."""
+
+# ruff: noqa: N802 - the methods are named by the proto
+
+import asyncio
+from contextlib import suppress
+from dataclasses import asdict, replace
+from typing import Any
+
+from agent.doctor.config_files import check_file
+from agent.guests.inventory import parse_guest_path
+from agent.imports import image_index, pve
+from agent.imports.ovf import parse_ovf
+from agent.imports.pve_report import Item
+from agent.network.sdn import lock
+from agent.services.authored_store import AuthoredStore
+from agent.services.idempotency import idempotent
+from agent.services.node_rpc import NodeRpcService, on_node
+from agent.services.registry import Registry
+from agent.storage import upload
+from agent.storage.import_source import read_descriptor
+from agent.store import edit, transaction
+from kvorum.errors import InvalidInput, StaleVersion
+from kvorum.ids import Volid, parse_node_name
+from kvorum.v1 import imports_pb2 as pb
+from kvorum.v1 import imports_pb2_grpc as rpc
+
+
+def register(registry: Registry) -> None:
+    rpc.add_ImportServiceServicer_to_server(ImportService(registry), registry.server)
+
+
+class ImportService(NodeRpcService, rpc.ImportServiceServicer):
+    async def _index(self) -> image_index.ImageIndex:
+        content, version = await edit.load(self._host.store, image_index.PATH)
+        cache = self._context.paths.tasks.with_name("image-index.json")
+        return image_index.ImageIndex(content if version else image_index.DEFAULT_SOURCES, cache)
+
+    @on_node
+    async def ListImages(self, request: pb.ListImagesRequest, context: Any) -> pb.ListImagesResponse:
+        images = [image for image in await (await self._index()).images() if request.content in ("", image.content)]
+        fields = pb.Image.DESCRIPTOR.fields_by_name
+        return pb.ListImagesResponse(
+            images=[pb.Image(**{name: getattr(image, name) for name in fields}) for image in images]
+        )
+
+    @idempotent
+    @on_node
+    async def UpdateImageIndex(self, request: pb.UpdateImageIndexRequest, context: Any) -> pb.UpdateImageIndexResponse:
+        return pb.UpdateImageIndexResponse(task=self.start_task("aplupdate", "", (await self._index()).update))
+
+    @idempotent
+    @on_node
+    async def FetchImage(self, request: pb.FetchImageRequest, context: Any) -> pb.FetchImageResponse:
+        index, storages = await self._index(), await self._host.storages()
+        image = await index.find(request.image)
+        await upload.check_destination(storages, image_index.upload_spec(image, request.storage))
+        task = self.start_task(
+            "download", image.name, lambda handle: index.download(storages, handle, image, request.storage)
+        )
+        return pb.FetchImageResponse(task=task)
+
+    @on_node
+    async def GetAppliance(self, request: pb.GetApplianceRequest, context: Any) -> pb.GetApplianceResponse:
+        storages, volid = await self._host.storages(), Volid(request.volid)
+        found = await asyncio.to_thread(parse_ovf, await read_descriptor(storages, volid))
+        parent = volid if storages.format(volid) == "ova" else volid.rpartition("/")[0]
+        disks = {key: f"{parent}/{name}" for key, name in found.disks.items()}
+        return pb.GetApplianceResponse(config=found.config, disks=disks, nics=found.nics, warnings=found.warnings)
+
+    async def ImportPveConfig(self, request: pb.ImportPveConfigRequest, context: Any) -> pb.ImportPveConfigResponse:
+        store = AuthoredStore(self._context.store)
+        before = {file.path: file.config.to_bytes() for file in await self._host.inventory.all(linearizable=True)}
+        renamed = {old: parse_node_name(new) for old, new in request.node_names.items()}
+        for path in pve.paths_to_read(request.files, renamed):
+            before[path], _ = await edit.load(store, path)
+        nodes = [member.name for member in (await self._context.store.status()).members if not member.witness]
+        writes, items = await asyncio.to_thread(
+            pve.plan_import, dict(request.files), pve.Cluster(before, nodes, renamed)
+        )
+        await asyncio.to_thread(_add_file_problems, items, writes)
+
+        def write(current: Any) -> dict[str, bytes]:
+            if any(current[path] != before.get(path, b"") for path in writes):
+                raise StaleVersion("the configuration changed during the import", remedy="try again")
+            return writes
+
+        has_conflicts = any(item.conflicts for item in items)
+        applies = not request.dry_run and not has_conflicts
+        if applies and any(path.startswith("sdn/") for path in writes):
+            await lock.require(self._host.store, "")
+        if not has_conflicts:
+            quotas = replace(self._host.quotas, is_dry_run=request.dry_run)
+            await transaction.change(quotas, tuple(writes), write, reason="import from Proxmox VE")
+        return pb.ImportPveConfigResponse(
+            items=[pb.ImportItem(**asdict(item)) for item in items], paths=writes, applied=applies
+        )
+
+
+def _add_file_problems(items: list[Item], writes: dict[str, bytes]) -> None:
+    """Report what `config check` would say about the merged cluster files. The plan has checked the firewall's."""
+    for item in items:
+        if item.path in writes and not parse_guest_path(item.path) and not item.path.endswith(".fw"):
+            with suppress(InvalidInput):  # secrets have no checker
+                for problem in check_file(writes[item.path], item.path):
+                    (item.warnings if problem.is_warning else item.errors).append(str(problem))

@@ -1,0 +1,90 @@
+"""NodeStorageService: scans, physical disks, pools and orphaned volumes."""
+
+# ruff: noqa: N802 - the methods are named by the proto
+
+import asyncio
+import uuid
+from contextlib import suppress
+from dataclasses import asdict
+from typing import Any
+
+from agent.datacenter.disk_storage import check_setup, set_up
+from agent.guests.volume_access import orphaned_volumes
+from agent.services.idempotency import idempotent
+from agent.services.node_rpc import NodeRpcService, on_node
+from agent.services.registry import Registry
+from agent.services.storages.volume import volume_message
+from agent.storage import host_disks
+from agent.storage.disk_setup import plan_setup
+from agent.storage.host_pools import list_pools
+from agent.storage.scan import scan
+from agent.storage.zpool_status import read_status
+from kvorum.errors import KvorumError
+from kvorum.v1 import node_storage_pb2 as pb
+from kvorum.v1 import node_storage_pb2_grpc as rpc
+
+
+def register(registry: Registry) -> None:
+    rpc.add_NodeStorageServiceServicer_to_server(NodeStorageService(registry), registry.server)
+
+
+class NodeStorageService(NodeRpcService, rpc.NodeStorageServiceServicer):
+    @on_node
+    async def ListStorageSources(
+        self, request: pb.ListStorageSourcesRequest, context: Any
+    ) -> pb.ListStorageSourcesResponse:
+        found = await scan(
+            request.type, request.location, username=request.username, password=request.password, domain=request.domain
+        )
+        return pb.ListStorageSourcesResponse(
+            sources=[pb.StorageSource(name=name, detail=detail) for name, detail in found]
+        )
+
+    @on_node
+    async def ListHostDisks(self, request: pb.ListHostDisksRequest, context: Any) -> pb.ListHostDisksResponse:
+        async def message(disk: host_disks.HostDisk) -> pb.HostDisk:
+            health = "UNKNOWN"
+            if not request.skip_smart and not disk.parent:
+                # GetSmartReport gives the reason.
+                with suppress(KvorumError):
+                    health, _ = await host_disks.smart_report(disk)
+            return pb.HostDisk(**asdict(disk), health=health)
+
+        disks = [disk for disk in await host_disks.list_disks() if request.include_partitions or not disk.parent]
+        return pb.ListHostDisksResponse(disks=await asyncio.gather(*map(message, disks)))
+
+    @on_node
+    async def ListHostPools(self, request: pb.ListHostPoolsRequest, context: Any) -> pb.ListHostPoolsResponse:
+        return pb.ListHostPoolsResponse(pools=[pb.HostPool(**asdict(pool)) for pool in await list_pools(request.type)])
+
+    @on_node
+    async def GetZfsPool(self, request: pb.GetZfsPoolRequest, context: Any) -> pb.GetZfsPoolResponse:
+        fields, devices = await read_status(request.name)
+        return pb.GetZfsPoolResponse(fields=fields, devices=[pb.ZfsDevice(**asdict(device)) for device in devices])
+
+    @on_node
+    async def GetSmartReport(self, request: pb.GetSmartReportRequest, context: Any) -> pb.GetSmartReportResponse:
+        health, text = await host_disks.smart_report(await host_disks.find_disk(request.disk))
+        return pb.GetSmartReportResponse(health=health, text="" if request.health_only else text)
+
+    @idempotent
+    @on_node
+    async def InitializeDisks(self, request: pb.InitializeDisksRequest, context: Any) -> pb.InitializeDisksResponse:
+        disks = [await host_disks.find_disk(device) for device in request.devices]
+        plan = plan_setup(
+            request.type, request.storage, [disk.path for disk in disks], request.options, str(uuid.uuid4())
+        )
+        added = request.storage if request.add_storage else ""
+        await check_setup(self._host, plan, disks, added)
+        kind = "dircreate" if request.type == "directory" else f"{request.type}create"
+        return pb.InitializeDisksResponse(
+            task=self.start_task(kind, request.storage, lambda handle: set_up(self._host, handle, plan, disks, added))
+        )
+
+    @on_node
+    async def ListOrphanedVolumes(
+        self, request: pb.ListOrphanedVolumesRequest, context: Any
+    ) -> pb.ListOrphanedVolumesResponse:
+        return pb.ListOrphanedVolumesResponse(
+            volumes=map(volume_message, await orphaned_volumes(self._host, request.storage))
+        )

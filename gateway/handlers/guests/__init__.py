@@ -1,0 +1,4 @@
+"""REST handlers for VMs and containers: lifecycle, disks, snapshots, consoles, devices and migration.
+
+The commands are in `kvorum.cli.guests`.
+"""
