@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 
 import rich_click as click
 
+from kvorum.cli._printing import print_result
 from kvorum.cli.escaping import printable
 from kvorum.cli.output import print_json
 from kvorum.errors import Timeout, Unreachable
@@ -21,10 +22,7 @@ def finish(session: "Session", upid: str, *, wait: bool, output: str, timeout_s:
     Raises Timeout if it is still running after `timeout_s`. Ctrl-C leaves the task running and prints how to cancel it.
     """
     if not wait:
-        if output == "json":
-            print_json({"task": upid})
-        else:
-            click.echo(upid)
+        print_result(output, {"task": upid}, lines=[upid])
         return
     try:
         task = _follow(session.client, upid, quiet=output == "json", timeout_s=timeout_s)

@@ -3,7 +3,8 @@
 import rich_click as click
 
 from kvorum.cli import live_names
-from kvorum.cli.output import output_option, print_json, print_table
+from kvorum.cli._printing import print_result
+from kvorum.cli.output import output_option
 from kvorum.cli.session import Session, dry_run_option
 
 
@@ -32,11 +33,8 @@ def list_groups(session: Session, output: str) -> None:
       kvorum group list
     """
     found = session.client.access.groups()
-    if output == "json":
-        print_json(found)
-        return
-    rows = [{"group": one.group, "members": ",".join(one.members), "comment": one.comment} for one in found]
-    print_table(rows, columns=("group", "members", "comment"))
+    rows = ({"group": one.group, "members": ",".join(one.members), "comment": one.comment} for one in found)
+    print_result(output, found, rows=rows, columns=("group", "members", "comment"))
 
 
 @group.command()

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 import rich_click as click
 
 from kvorum.cli import live_names
+from kvorum.cli._printing import print_result
 from kvorum.cli.access.user import split
 from kvorum.cli.arguments import parse_settings
 from kvorum.cli.output import output_option, print_json, print_table
@@ -38,10 +39,7 @@ def list_pools(session: Session, output: str) -> None:
       kvorum pool list
     """
     found = session.client.access.pools()
-    if output == "json":
-        print_json(found)
-        return
-    rows = [
+    rows = (
         {
             "pool": one.pool,
             "guests": ",".join(map(str, one.vmids)),
@@ -49,8 +47,8 @@ def list_pools(session: Session, output: str) -> None:
             "comment": one.comment,
         }
         for one in found
-    ]
-    print_table(rows, columns=("pool", "guests", "storages", "comment"))
+    )
+    print_result(output, found, rows=rows, columns=("pool", "guests", "storages", "comment"))
 
 
 @pool.command()

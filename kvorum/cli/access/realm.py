@@ -5,10 +5,11 @@ from typing import IO
 import rich_click as click
 
 from kvorum.cli import live_names
+from kvorum.cli._printing import print_result
 from kvorum.cli.access.realm_job import job
 from kvorum.cli.access.user import read_password
 from kvorum.cli.arguments import parse_settings, wait_option
-from kvorum.cli.output import output_option, print_fields, print_json, print_table
+from kvorum.cli.output import output_option, print_json, print_table
 from kvorum.cli.progress import finish
 from kvorum.cli.session import Session
 from kvorum.errors import InvalidInput
@@ -67,11 +68,10 @@ def show(session: Session, name: str, output: str) -> None:
       kvorum realm show corp
     """
     one = session.client.realms.get(name)
-    if output == "json":
-        print_json(one)
-        return
     secret = {"password": "is set"} if one.has_secret else {}
-    print_fields({"realm": one.name, "type": one.type, **dict(sorted(one.options.items())), **secret})
+    print_result(
+        output, one, fields={"realm": one.name, "type": one.type, **dict(sorted(one.options.items())), **secret}
+    )
 
 
 @realm.command()

@@ -5,7 +5,8 @@ from collections.abc import Sequence
 import rich_click as click
 
 from kvorum.cli import live_names
-from kvorum.cli.output import output_option, print_json, print_table
+from kvorum.cli._printing import print_result
+from kvorum.cli.output import output_option
 from kvorum.cli.session import Session, dry_run_option
 from kvorum.errors import NotFound
 
@@ -35,11 +36,8 @@ def list_roles(session: Session, output: str) -> None:
       kvorum role list -o json
     """
     found = session.client.access.roles()
-    if output == "json":
-        print_json(found)
-        return
-    rows = [{"role": one.role, "built in": one.built_in, "privileges": len(one.privileges)} for one in found]
-    print_table(rows, columns=("role", "built in", "privileges"))
+    rows = ({"role": one.role, "built in": one.built_in, "privileges": len(one.privileges)} for one in found)
+    print_result(output, found, rows=rows, columns=("role", "built in", "privileges"))
 
 
 @role.command()
@@ -56,11 +54,7 @@ def show(session: Session, name: str, output: str) -> None:
     found = next((one for one in session.client.access.roles() if one.role == name), None)
     if found is None:
         raise NotFound(f"role '{name}' does not exist", remedy="see 'kvorum role list'")
-    if output == "json":
-        print_json(found)
-        return
-    for privilege in found.privileges:
-        click.echo(privilege)
+    print_result(output, found, lines=found.privileges)
 
 
 @role.command()

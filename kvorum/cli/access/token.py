@@ -3,8 +3,9 @@
 import rich_click as click
 
 from kvorum.cli import live_names
+from kvorum.cli._printing import print_result
 from kvorum.cli.access.user import moment, parse_moment
-from kvorum.cli.output import output_option, print_json, print_table
+from kvorum.cli.output import output_option, print_json
 from kvorum.cli.session import Session, dry_run_option
 from kvorum.errors import InvalidInput
 
@@ -39,10 +40,7 @@ def list_tokens(session: Session, user: str, output: str) -> None:
     """
     access = session.client.access
     found = list(access.tokens(user)) if user else [one for owner in access.users() for one in owner.tokens]
-    if output == "json":
-        print_json(found)
-        return
-    rows = [
+    rows = (
         {
             "token": one.token,
             "expires": moment(one.expires),
@@ -50,8 +48,8 @@ def list_tokens(session: Session, user: str, output: str) -> None:
             "comment": one.comment,
         }
         for one in found
-    ]
-    print_table(rows, columns=("token", "expires", "separated", "comment"))
+    )
+    print_result(output, found, rows=rows, columns=("token", "expires", "separated", "comment"))
 
 
 @token.command()

@@ -10,7 +10,8 @@ from urllib.parse import quote
 import rich_click as click
 
 from kvorum.cli import live_names
-from kvorum.cli.output import output_option, print_fields, print_json, print_table
+from kvorum.cli._printing import print_result
+from kvorum.cli.output import output_option, print_json, print_table
 from kvorum.cli.session import Session, dry_run_option
 from kvorum.errors import InvalidInput
 
@@ -46,10 +47,7 @@ def list_users(session: Session, output: str) -> None:
       kvorum user list -o json
     """
     found = session.client.access.users()
-    if output == "json":
-        print_json(found)
-        return
-    rows = [
+    rows = (
         {
             "user": one.user,
             "enabled": one.enabled,
@@ -61,8 +59,8 @@ def list_users(session: Session, output: str) -> None:
             "comment": one.comment,
         }
         for one in found
-    ]
-    print_table(rows, columns=COLUMNS)
+    )
+    print_result(output, found, rows=rows, columns=COLUMNS)
 
 
 @user.command()
@@ -77,11 +75,10 @@ def show(session: Session, name: str, output: str) -> None:
       kvorum user show alice@pve
     """
     one = session.client.access.user(name)
-    if output == "json":
-        print_json(one)
-        return
-    print_fields(
-        {
+    print_result(
+        output,
+        one,
+        fields={
             "user": one.user,
             "enabled": one.enabled,
             "expires": moment(one.expires),
@@ -90,7 +87,7 @@ def show(session: Session, name: str, output: str) -> None:
             "groups": ", ".join(one.groups),
             "tokens": ", ".join(token.token for token in one.tokens),
             "comment": one.comment,
-        }
+        },
     )
 
 

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 import rich_click as click
 
 from kvorum.cli import live_names
+from kvorum.cli._printing import print_result
 from kvorum.cli.availability import ha_explain, ha_maintenance, ha_moves, ha_rule, ha_status
 from kvorum.cli.output import output_option, print_json
 from kvorum.cli.session import Session, dry_run_option
@@ -93,10 +94,7 @@ def add(
         priority=priority,
         force=force,
     )
-    if output == "json":
-        print_json(answer.resource)
-    else:
-        click.echo(f"added {sid} to HA, requested state: {state}")
+    print_result(output, answer.resource, lines=[f"added {sid} to HA, requested state: {state}"])
     for warning in answer.warnings:
         click.echo(f"warning: {warning}", err=True)
 

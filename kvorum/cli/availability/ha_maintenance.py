@@ -6,10 +6,11 @@ from typing import TYPE_CHECKING
 import rich_click as click
 
 from kvorum.cli import live_names
+from kvorum.cli._printing import print_result
 from kvorum.cli.availability.ha_moves import finish
 from kvorum.cli.availability.ha_status import format_seconds
 from kvorum.cli.durations import parse_time
-from kvorum.cli.output import output_option, print_json, print_table, short
+from kvorum.cli.output import output_option, print_table, short
 from kvorum.cli.session import Session
 from kvorum.errors import InvalidInput, TaskFailed, Timeout
 
@@ -233,10 +234,7 @@ def profile(session: Session, name: str | None, watchdog_s: int, output: str) ->
             "--watchdog requires a profile name", remedy=f"kvorum ha profile normal --watchdog {watchdog_s}"
         )
     found = session.client.ha.profiles()
-    if output == "json":
-        print_json(found)
-        return
-    print_table([profile_row(one) for one in found], columns=PROFILE_COLUMNS)
+    print_result(output, found, rows=(profile_row(one) for one in found), columns=PROFILE_COLUMNS)
 
 
 def profile_row(one: "pb.HaProfile") -> dict[str, object]:

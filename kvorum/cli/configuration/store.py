@@ -5,11 +5,12 @@ from importlib.metadata import entry_points
 
 import rich_click as click
 
+from kvorum.cli._printing import print_result
 from kvorum.cli.configuration import store_history
 from kvorum.cli.configuration.store_limits import limits, usage
 from kvorum.cli.configuration.store_locks import lock, locks, unlock
 from kvorum.cli.configuration.store_status import cluster_log, status
-from kvorum.cli.output import local_time, output_option, print_json, print_table
+from kvorum.cli.output import local_time, output_option, print_json
 from kvorum.cli.session import Session
 
 _ENTRY_POINT_GROUP = "kvorum.store_commands"
@@ -73,10 +74,7 @@ def get(session: Session, path: str, linearizable: bool) -> None:
 def list_entries(session: Session, path: str, recursive: bool, output: str) -> None:
     """List a directory."""
     entries = list(session.client.store.list(path, recursive=recursive))
-    if output == "json":
-        print_json(entries)
-        return
-    rows = [
+    rows = (
         {
             "version": entry.version,
             "size": entry.size_bytes,
@@ -84,8 +82,8 @@ def list_entries(session: Session, path: str, recursive: bool, output: str) -> N
             "path": entry.path + ("/" if entry.kind == 2 else ""),
         }
         for entry in entries
-    ]
-    print_table(rows, columns=("version", "size", "changed", "path"))
+    )
+    print_result(output, entries, rows=rows, columns=("version", "size", "changed", "path"))
 
 
 @store.command()

@@ -4,6 +4,7 @@ import re
 
 import rich_click as click
 
+from kvorum.cli._printing import print_result
 from kvorum.cli.output import output_option, print_json, print_table
 from kvorum.cli.session import Session
 from kvorum.errors import InvalidInput
@@ -36,11 +37,8 @@ def limits(session: Session, /, reason: str, output: str, **wanted: str | None) 
     settings = (
         session.client.settings.update(reason=reason, **given) if given else session.client.settings.get().settings
     )
-    if output == "json":
-        print_json(settings)
-        return
-    rows = [{"limit": field.name, "value": getattr(settings, field.name)} for field in settings.DESCRIPTOR.fields]
-    print_table(rows, columns=("limit", "value"))
+    rows = ({"limit": field.name, "value": getattr(settings, field.name)} for field in settings.DESCRIPTOR.fields)
+    print_result(output, settings, rows=rows, columns=("limit", "value"))
 
 
 @click.command("usage")

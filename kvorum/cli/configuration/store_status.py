@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING
 
 import rich_click as click
 
-from kvorum.cli.output import local_time, output_option, print_json, print_table
+from kvorum.cli._printing import print_result
+from kvorum.cli.output import local_time, output_option
 from kvorum.cli.session import Session
 
 if TYPE_CHECKING:
@@ -37,15 +38,12 @@ def status(session: Session, node: str, key: str, prefix: str, output: str) -> N
         sys.stdout.buffer.write(api.get(key, node=node).value.value)
         return
     answer = api.list(node=node, prefix=prefix, with_values=output == "json")
-    if output == "json":
-        print_json(answer)
-        return
-    rows = [
+    rows = (
         {"node": one.node, "age": f"{one.age_seconds:.0f} s", "size": value.size_bytes, "key": value.key}
         for one in answer.nodes
         for value in one.values
-    ]
-    print_table(rows, columns=("node", "age", "size", "key"))
+    )
+    print_result(output, answer, rows=rows, columns=("node", "age", "size", "key"))
 
 
 @click.command("clusterlog")
@@ -64,10 +62,7 @@ def cluster_log(session: Session, lines: int, user: str, follow: bool, output: s
             _print_line(line, output)
         return
     found = list(api.log(limit=lines, user=user))
-    if output == "json":
-        print_json(found)
-        return
-    rows = [
+    rows = (
         {
             "time": local_time(line.time),
             "node": line.node,
@@ -77,8 +72,8 @@ def cluster_log(session: Session, lines: int, user: str, follow: bool, output: s
             "message": line.message,
         }
         for line in found
-    ]
-    print_table(rows, columns=("time", "node", "priority", "tag", "user", "message"))
+    )
+    print_result(output, found, rows=rows, columns=("time", "node", "priority", "tag", "user", "message"))
 
 
 def followed(
@@ -107,8 +102,9 @@ def _id(line: "pb.LogLine") -> tuple[int, str, int]:
 
 
 def _print_line(line: "pb.LogLine", output: str) -> None:
-    if output == "json":
-        print_json(line)
-        return
     priority = _PRIORITIES[line.priority % 8]
-    click.echo(f"{local_time(line.time)} {line.node} {line.tag}[{line.pid}] {priority}: <{line.user}> {line.message}")
+    print_result(
+        output,
+        line,
+        lines=[f"{local_time(line.time)} {line.node} {line.tag}[{line.pid}] {priority}: <{line.user}> {line.message}"],
+    )

@@ -7,6 +7,7 @@ from typing import Any
 import rich_click as click
 from click import get_current_context
 
+from kvorum.cli._printing import print_result
 from kvorum.cli.arguments import parse_settings
 from kvorum.cli.guests.common import VMIDS, check_kind, print_notices
 from kvorum.cli.output import config_line, output_option, print_fields, print_json, print_options
@@ -78,11 +79,7 @@ def show_config(session: Session, vmid: int, current: bool, snapshot: str, outpu
     else:
         guest = session.client.guests.get(vmid)
         config = current_settings(guest) if current else dict(guest.config)
-    if output == "json":
-        print_json(config)
-        return
-    for key in sorted(config):
-        click.echo(config_line(key, config[key]))
+    print_result(output, config, lines=(config_line(key, config[key]) for key in sorted(config)))
 
 
 @click.command()

@@ -2,9 +2,10 @@
 
 import rich_click as click
 
+from kvorum.cli._printing import print_result
 from kvorum.cli.guests.disk_verbs import add_disk_verbs
 from kvorum.cli.guests.guest_verbs import add_verbs
-from kvorum.cli.output import output_option, print_json, print_table
+from kvorum.cli.output import output_option
 from kvorum.cli.session import Session
 
 
@@ -33,11 +34,8 @@ def search(session: Session, words: tuple[str, ...], limit: int, output: str) ->
       kvorum guest search billing database
     """
     matches = session.client.guests.search(" ".join(words), limit=limit)
-    if output == "json":
-        print_json(matches)
-        return
-    rows = [{"vmid": one.vmid, "name": one.name, "field": one.field, "match": one.text} for one in matches]
-    print_table(rows, columns=("vmid", "name", "field", "match"))
+    rows = ({"vmid": one.vmid, "name": one.name, "field": one.field, "match": one.text} for one in matches)
+    print_result(output, matches, rows=rows, columns=("vmid", "name", "field", "match"))
 
 
 add_verbs(guest)

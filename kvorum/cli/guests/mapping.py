@@ -2,7 +2,8 @@
 
 import rich_click as click
 
-from kvorum.cli.output import output_option, print_json, print_table
+from kvorum.cli._printing import print_result
+from kvorum.cli.output import output_option
 from kvorum.cli.session import Session
 
 _KINDS = ("pci", "usb")
@@ -33,10 +34,7 @@ def devices(session: Session, kind: str, node: str, output: str) -> None:
     """
     found = session.client.devices.on_node(kind, node)
     columns = ("path", "id", "iommu_group", "driver") if kind == "pci" else ("path", "id", "speed", "product")
-    if output == "json":
-        print_json(found)
-    else:
-        print_table([{name: getattr(one, name) for name in columns} for one in found], columns=columns)
+    print_result(output, found, rows=({name: getattr(one, name) for name in columns} for one in found), columns=columns)
 
 
 @mapping.command("list")
@@ -51,13 +49,10 @@ def list_mappings(session: Session, check_node: str, output: str) -> None:
       kvorum mapping list --check-node n2
     """
     found = [one for kind in _KINDS for one in session.client.devices.mappings(kind, check_node=check_node)]
-    if output == "json":
-        print_json(found)
-        return
-    rows = [
+    rows = (
         {"type": m.kind, "name": m.id, "devices": " ".join(m.map), "problems": "; ".join(m.problems)} for m in found
-    ]
-    print_table(rows, columns=("type", "name", "devices", "problems"))
+    )
+    print_result(output, found, rows=rows, columns=("type", "name", "devices", "problems"))
 
 
 @mapping.command("set")

@@ -2,10 +2,11 @@
 
 import rich_click as click
 
+from kvorum.cli._printing import print_result
 from kvorum.cli.arguments import wait_option
 from kvorum.cli.guests.agent_verbs import agent
 from kvorum.cli.guests.monitor import monitor
-from kvorum.cli.output import output_option, print_fields, print_json
+from kvorum.cli.output import output_option
 from kvorum.cli.progress import finish
 from kvorum.cli.session import Session
 
@@ -100,7 +101,4 @@ def vnc(session: Session, vmid: int, output: str) -> None:
     """
     settings = session.client.consoles.open_viewer(vmid, "vnc").settings
     fields = {name: settings[name] for name in ("host", "port", "password")}
-    if output == "json":
-        print_json(fields)
-    else:
-        print_fields(fields)
+    print_result(output, fields, fields=fields)

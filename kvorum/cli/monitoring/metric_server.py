@@ -5,8 +5,9 @@ from typing import TYPE_CHECKING
 
 import rich_click as click
 
+from kvorum.cli._printing import print_result
 from kvorum.cli.arguments import parse_settings
-from kvorum.cli.output import output_option, print_json, print_options, print_table
+from kvorum.cli.output import output_option, print_options
 from kvorum.cli.session import Session
 from kvorum.errors import InvalidInput
 
@@ -36,10 +37,7 @@ def metric_server() -> None:
 def list_servers(session: Session, output: str) -> None:
     """List the servers, and the nodes that cannot send to them."""
     servers = session.client.metric_servers.servers()
-    if output == "json":
-        print_json(servers)
-        return
-    rows = [
+    rows = (
         {
             "name": one.id,
             "type": one.type,
@@ -47,8 +45,8 @@ def list_servers(session: Session, output: str) -> None:
             "state": _state(one),
         }
         for one in servers
-    ]
-    print_table(rows, columns=("name", "type", "settings", "state"))
+    )
+    print_result(output, servers, rows=rows, columns=("name", "type", "settings", "state"))
 
 
 @metric_server.command()

@@ -5,7 +5,8 @@ from collections.abc import Sequence
 
 import rich_click as click
 
-from kvorum.cli.output import output_option, print_json, print_table
+from kvorum.cli._printing import print_result
+from kvorum.cli.output import output_option
 from kvorum.cli.session import Session
 
 SECRET_KEYS = ("password", "token", "secret")
@@ -27,18 +28,15 @@ def notification() -> None:
 def list_entries(session: Session, output: str) -> None:
     """List targets and matchers, without secrets."""
     found = session.client.notifications.list()
-    if output == "json":
-        print_json(found)
-        return
-    rows = [
+    rows = (
         {
             "name": one.name,
             "kind": one.kind,
             "options": " ".join(f"{option.key}={value}" for option in one.options for value in option.values),
         }
         for one in found
-    ]
-    print_table(rows, columns=("name", "kind", "options"))
+    )
+    print_result(output, found, rows=rows, columns=("name", "kind", "options"))
 
 
 @notification.command()

@@ -6,8 +6,9 @@ from typing import TYPE_CHECKING
 import rich_click as click
 
 from kvorum.cli import live_names
+from kvorum.cli._printing import print_result
 from kvorum.cli.durations import parse_time
-from kvorum.cli.output import local_time, output_option, print_fields, print_json, print_table, short
+from kvorum.cli.output import local_time, output_option, short
 from kvorum.cli.progress import finish
 from kvorum.cli.session import Session
 
@@ -74,11 +75,8 @@ def list_tasks(
     if since:
         request.since.FromSeconds(int(time.time()) - parse_time(since, field="--since"))
     answer = session.client.tasks.page(request)
-    if output == "json":
-        print_json(answer.tasks)
-    else:
-        columns = ("start", "end", "node", "type", "subject", "user", "status", "upid")
-        print_table([_row(item) for item in answer.tasks], columns=columns)
+    columns = ("start", "end", "node", "type", "subject", "user", "status", "upid")
+    print_result(output, answer.tasks, rows=(_row(item) for item in answer.tasks), columns=columns)
     if answer.unreachable_nodes:
         names = ", ".join(short(name) for name in answer.unreachable_nodes)
         click.echo(f"cannot reach {names}: showing the last reported tasks", err=True)
@@ -100,11 +98,10 @@ def show(session: Session, upid: str, output: str) -> None:
       kvorum task show UPID:n1:0000A1B2:003C4D5E:66AABBCC:qmstart:100:root@pam:
     """
     item = session.client.tasks.get(upid)
-    if output == "json":
-        print_json(item)
-        return
-    print_fields(
-        {
+    print_result(
+        output,
+        item,
+        fields={
             "upid": item.upid,
             "state": _state(item),
             "status": item.exit_status,
@@ -115,7 +112,7 @@ def show(session: Session, upid: str, output: str) -> None:
             "started": local_time(item.start_time),
             "ended": local_time(item.end_time),
             "request": item.request_id,
-        }
+        },
     )
 
 

@@ -7,6 +7,7 @@ from typing import BinaryIO
 
 import rich_click as click
 
+from kvorum.cli._printing import print_result
 from kvorum.cli.arguments import parse_settings
 from kvorum.cli.output import Command, output_option, print_fields, print_json, print_table
 from kvorum.cli.session import Session, dry_run_option
@@ -228,10 +229,7 @@ def explain(session: Session, /, target: Scope, direction: str, output: str, **p
       kvorum firewall explain 100 in 192.0.2.7 10.0.0.5 --dport 22
     """
     verdict = session.client.firewall.explain(target.name, direction, **packet)
-    if output == "json":
-        print_json(verdict)
-    else:
-        click.echo(f"{verdict.action} ({verdict.origin})")
+    print_result(output, verdict, lines=[f"{verdict.action} ({verdict.origin})"])
 
 
 @firewall.command()

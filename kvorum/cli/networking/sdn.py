@@ -2,6 +2,7 @@
 
 import rich_click as click
 
+from kvorum.cli._printing import print_result
 from kvorum.cli.arguments import parse_settings, wait_option
 from kvorum.cli.output import output_option, print_json, print_table
 from kvorum.cli.progress import finish
@@ -146,11 +147,8 @@ def status(session: Session, output: str) -> None:
       kvorum sdn status
     """
     found = session.client.sdn.status()
-    if output == "json":
-        print_json(found)
-        return
-    rows = [{"node": one.node, "vnet": one.name, "status": one.error or "available"} for one in found.vnets]
-    print_table(rows, columns=("node", "vnet", "status"))
+    rows = ({"node": one.node, "vnet": one.name, "status": one.error or "available"} for one in found.vnets)
+    print_result(output, found, rows=rows, columns=("node", "vnet", "status"))
 
 
 @sdn.command()
@@ -164,11 +162,8 @@ def addresses(session: Session, output: str) -> None:
       kvorum sdn addresses
     """
     found = session.client.sdn.addresses()
-    if output == "json":
-        print_json(found)
-        return
-    rows = [{"vnet": one.name, "ip": one.ip, "mac": one.mac, "guest": one.vmid or None} for one in found.addresses]
-    print_table(rows, columns=("vnet", "ip", "mac", "guest"))
+    rows = ({"vnet": one.name, "ip": one.ip, "mac": one.mac, "guest": one.vmid or None} for one in found.addresses)
+    print_result(output, found, rows=rows, columns=("vnet", "ip", "mac", "guest"))
 
 
 @sdn.command()

@@ -4,8 +4,9 @@ from typing import IO
 
 import rich_click as click
 
+from kvorum.cli._printing import print_result
 from kvorum.cli.arguments import parse_settings
-from kvorum.cli.output import output_option, print_json, print_table
+from kvorum.cli.output import output_option
 from kvorum.cli.session import Session
 from kvorum.errors import InvalidInput
 
@@ -31,10 +32,7 @@ def plugin() -> None:
 def list_plugins(session: Session, output: str) -> None:
     """List the plugins, without their credentials."""
     plugins = session.client.acme.plugins()
-    if output == "json":
-        print_json(plugins)
-        return
-    rows = [
+    rows = (
         {
             "name": one.id,
             "type": one.type,
@@ -42,8 +40,8 @@ def list_plugins(session: Session, output: str) -> None:
             "problem": one.problem,
         }
         for one in plugins
-    ]
-    print_table(rows, columns=("name", "type", "settings", "problem"))
+    )
+    print_result(output, plugins, rows=rows, columns=("name", "type", "settings", "problem"))
 
 
 @plugin.command()
@@ -52,10 +50,7 @@ def list_plugins(session: Session, output: str) -> None:
 def providers(session: Session, output: str) -> None:
     """List the DNS providers. 'lego dnshelp -c NAME' shows the variables of one."""
     rows = [{"name": name} for name in session.client.acme.dns_providers()]
-    if output == "json":
-        print_json(rows)
-    else:
-        print_table(rows, columns=("name",))
+    print_result(output, rows, rows=rows, columns=("name",))
 
 
 @plugin.command()

@@ -5,9 +5,10 @@ from typing import IO
 import rich_click as click
 
 from kvorum.cli import live_names
+from kvorum.cli._printing import print_result
 from kvorum.cli.arguments import wait_option
 from kvorum.cli.nodes import acme_plugin
-from kvorum.cli.output import local_time, output_option, print_json, print_table
+from kvorum.cli.output import local_time, output_option
 from kvorum.cli.progress import finish
 from kvorum.cli.session import Session
 from kvorum.errors import AlreadyExists
@@ -47,10 +48,7 @@ def show(session: Session, node: str, output: str) -> None:
     from kvorum.v1.certificate_pb2 import CertificateKind
 
     found = session.client.certificates.list(node)
-    if output == "json":
-        print_json(found)
-        return
-    rows = [
+    rows = (
         {
             "kind": CertificateKind.Name(one.kind).rpartition("_")[2].lower(),
             "served": "yes" if one.served else "",
@@ -60,8 +58,8 @@ def show(session: Session, node: str, output: str) -> None:
             "sha256": one.fingerprint[:16],
         }
         for one in found
-    ]
-    print_table(rows, columns=("kind", "served", "expires", "names", "issuer", "sha256"))
+    )
+    print_result(output, found, rows=rows, columns=("kind", "served", "expires", "names", "issuer", "sha256"))
 
 
 @certificate.command("set")

@@ -7,6 +7,7 @@ from typing import Any
 import rich_click as click
 
 from kvorum import epochs
+from kvorum.cli._printing import print_result
 from kvorum.cli.nodes.cpu_baseline import cpu_baseline
 from kvorum.cli.nodes.links import link, link_option, print_links
 from kvorum.cli.nodes.options import CLUSTER_COMMANDS
@@ -49,11 +50,14 @@ def init(session: Session, name: str, address: str, links: dict[int, str], outpu
       kvorum cluster init home --address 192.168.1.10
     """
     node = session.client.cluster.init(name, address=address, links=links)
-    if output == "json":
-        print_json(node)
-        return
-    click.echo(f"created cluster {name} on {short(node.name)} ({node.address})")
-    click.echo("next: 'kvorum cluster token', and on another node 'kvorum cluster join " + node.address + " TOKEN'")
+    print_result(
+        output,
+        node,
+        lines=[
+            f"created cluster {name} on {short(node.name)} ({node.address})",
+            "next: 'kvorum cluster token', and on another node 'kvorum cluster join " + node.address + " TOKEN'",
+        ],
+    )
 
 
 @cluster.command()
@@ -110,10 +114,7 @@ def join(
     node = session.client.cluster.join(
         address, token, local_address=local_address, node_name=node_name, witness=witness, links=links
     )
-    if output == "json":
-        print_json(node)
-    else:
-        click.echo(f"joined as {short(node.name)} ({node.address})")
+    print_result(output, node, lines=[f"joined as {short(node.name)} ({node.address})"])
 
 
 @cluster.command()
@@ -178,11 +179,14 @@ def recover(session: Session, from_this_node: bool, confirm: str, force: bool, d
     if not confirm:
         confirm = click.prompt("Type the cluster's name to recover it from this node alone", err=True)
     done = session.client.cluster.recover(confirm=confirm, force=force)
-    if output == "json":
-        print_json(done)
-        return
-    click.echo(f"recovered as epoch {epochs.text(done.epoch)}, with everything up to entry {done.last_index}")
-    click.echo(f"the previous data is archived in {done.archive_path}")
+    print_result(
+        output,
+        done,
+        lines=[
+            f"recovered as epoch {epochs.text(done.epoch)}, with everything up to entry {done.last_index}",
+            f"the previous data is archived in {done.archive_path}",
+        ],
+    )
 
 
 @cluster.command()
@@ -294,10 +298,7 @@ def fingerprint(session: Session, output: str) -> None:
     from kvorum.client.trust import fingerprint_of
 
     ca = session.client.cluster.certificate()
-    if output == "json":
-        print_json({"fingerprint": fingerprint_of(ca), "ca": ca})
-    else:
-        click.echo(fingerprint_of(ca))
+    print_result(output, {"fingerprint": fingerprint_of(ca), "ca": ca}, lines=[fingerprint_of(ca)])
 
 
 NODE_COLUMNS = ("name", "address", "state", "role", "acceleration", "uid")

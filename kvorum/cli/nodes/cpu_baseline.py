@@ -2,7 +2,8 @@
 
 import rich_click as click
 
-from kvorum.cli.output import output_option, print_json, print_table
+from kvorum.cli._printing import print_result
+from kvorum.cli.output import output_option
 from kvorum.cli.session import Session
 
 
@@ -17,13 +18,14 @@ def cpu_baseline(session: Session, output: str) -> None:
       kvorum cluster cpu
     """
     found = session.client.drain.cpu_baseline()
-    if output == "json":
-        print_json(found)
-        return
-    rows = [
+    rows = (
         {"node": one.name, "model": one.model, "level": one.level, "extra": one.problem or " ".join(one.extra_features)}
         for one in found.nodes
-    ]
-    print_table(rows, columns=("node", "model", "level", "extra"))
-    click.echo(f"baseline: {found.level}")
-    click.echo(f"named models: {' '.join(found.models) or 'none'}")
+    )
+    print_result(
+        output,
+        found,
+        rows=rows,
+        columns=("node", "model", "level", "extra"),
+        lines=[f"baseline: {found.level}", f"named models: {' '.join(found.models) or 'none'}"],
+    )

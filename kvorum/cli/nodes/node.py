@@ -5,13 +5,14 @@ import time
 import rich_click as click
 
 from kvorum.cli import live_names
+from kvorum.cli._printing import print_result
 from kvorum.cli.nodes.cluster import NODE_COLUMNS, node_row
 from kvorum.cli.nodes.drain import drain
 from kvorum.cli.nodes.journal import journal
 from kvorum.cli.nodes.options import NODE_COMMANDS
 from kvorum.cli.nodes.packages import PACKAGE_COMMANDS
 from kvorum.cli.nodes.services import service
-from kvorum.cli.output import local_time, output_option, print_fields, print_json, print_table, short
+from kvorum.cli.output import local_time, output_option, short
 from kvorum.cli.progress import finish
 from kvorum.cli.session import Session
 from kvorum.cli.terminal import connect, console_options
@@ -38,10 +39,7 @@ for _command in (drain, *NODE_COMMANDS, *PACKAGE_COMMANDS, service, journal):
 def list_nodes(session: Session, output: str) -> None:
     """List nodes; * marks the connected node."""
     nodes = session.client.cluster.nodes()
-    if output == "json":
-        print_json(nodes)
-    else:
-        print_table([node_row(member) for member in nodes], columns=NODE_COLUMNS)
+    print_result(output, nodes, rows=(node_row(member) for member in nodes), columns=NODE_COLUMNS)
 
 
 @node.command()
@@ -61,12 +59,15 @@ def show(session: Session, name: str, output: str) -> None:
     else:
         raise NotFound(f"node {name} does not exist", remedy="see 'kvorum node list'")
     guests = session.client.guests.list(node=name).guests
-    if output == "json":
-        print_json([member, list(guests)])
-        return
     row = node_row(member)
-    print_fields(
-        {**row, "joined": local_time(member.join_time), "guests": ", ".join(str(guest.vmid) for guest in guests)}
+    print_result(
+        output,
+        [member, list(guests)],
+        fields={
+            **row,
+            "joined": local_time(member.join_time),
+            "guests": ", ".join(str(guest.vmid) for guest in guests),
+        },
     )
 
 
@@ -77,12 +78,11 @@ def show(session: Session, name: str, output: str) -> None:
 def facts(session: Session, name: str, output: str) -> None:
     """Show a node's version, kernel, processors and boot mode. NAME defaults to the connected node."""
     found = session.client.nodes.facts(name)
-    if output == "json":
-        print_json(found)
-        return
     cpu = found.cpu
-    print_fields(
-        {
+    print_result(
+        output,
+        found,
+        fields={
             "version": found.version,
             "kernel": f"{found.kernel.release} ({found.kernel.machine})",
             "cpu": cpu.model,
@@ -90,7 +90,7 @@ def facts(session: Session, name: str, output: str) -> None:
             "cores": cpu.cores,
             "threads": cpu.threads,
             "boot": "EFI with Secure Boot" if found.secure_boot else "EFI" if found.efi else "BIOS",
-        }
+        },
     )
 
 
@@ -109,14 +109,13 @@ def show_time(session: Session, name: str, zone: str | None, output: str) -> Non
     if zone is not None:
         session.client.nodes.set_time_zone(name, zone)
     found = session.client.nodes.time(name)
-    if output == "json":
-        print_json(found)
-    else:
-        local = time.strftime("%F %T", time.gmtime(found.time + found.utc_offset_seconds))
-        is_synchronized = found.synchronized if found.HasField("synchronized") else None
-        print_fields(
-            {"time": local, "zone": found.timezone, "synchronized": is_synchronized, "service": found.time_service}
-        )
+    local = time.strftime("%F %T", time.gmtime(found.time + found.utc_offset_seconds))
+    is_synchronized = found.synchronized if found.HasField("synchronized") else None
+    print_result(
+        output,
+        found,
+        fields={"time": local, "zone": found.timezone, "synchronized": is_synchronized, "service": found.time_service},
+    )
 
 
 @node.command()

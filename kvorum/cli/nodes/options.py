@@ -5,8 +5,9 @@ from typing import Any
 import rich_click as click
 
 from kvorum.cli import live_names
+from kvorum.cli._printing import print_result
 from kvorum.cli.arguments import parse_settings
-from kvorum.cli.output import config_line, output_option, print_json, print_options
+from kvorum.cli.output import config_line, output_option, print_options
 from kvorum.cli.session import Session
 from kvorum.errors import InvalidInput
 
@@ -86,11 +87,7 @@ def _changes(settings: tuple[str, ...], delete: tuple[str, ...]) -> dict[str, st
 
 def _show(response: Any, output: str) -> None:
     settings = dict(sorted(response.settings.items()))
-    if output == "json":
-        print_json(settings)
-    else:
-        for key, value in settings.items():
-            click.echo(config_line(key, value))
+    print_result(output, settings, lines=(config_line(key, value) for key, value in settings.items()))
     _warn(response.warnings)
 
 

@@ -3,6 +3,7 @@
 import rich_click as click
 
 from kvorum.cli import live_names
+from kvorum.cli._printing import print_result
 from kvorum.cli.escaping import printable
 from kvorum.cli.output import output_option, print_json, print_table
 from kvorum.cli.progress import finish
@@ -84,10 +85,11 @@ def versions(session: Session, name: str, output: str) -> None:
 def reboot_required(session: Session, name: str, output: str) -> None:
     """Show whether a node needs a reboot, and why. NAME defaults to the connected node."""
     reasons = session.client.system.reboot_reasons(name)
-    if output == "json":
-        print_json({"required": bool(reasons), "reasons": reasons})
-    else:
-        click.echo(f"yes: {printable('; '.join(reasons))}" if reasons else "no")
+    print_result(
+        output,
+        {"required": bool(reasons), "reasons": reasons},
+        lines=[f"yes: {printable('; '.join(reasons))}" if reasons else "no"],
+    )
 
 
 @click.group()

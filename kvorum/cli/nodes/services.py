@@ -4,8 +4,9 @@ import time
 
 import rich_click as click
 
+from kvorum.cli._printing import print_result
 from kvorum.cli.nodes.packages import node_option
-from kvorum.cli.output import output_option, print_json, print_table
+from kvorum.cli.output import output_option, print_json
 from kvorum.cli.session import Session
 from kvorum.errors import PASSING
 
@@ -30,15 +31,12 @@ def service() -> None:
 def list_services(session: Session, node: str, output: str) -> None:
     """List the services and their states."""
     found = session.client.system.services(node)
-    if output == "json":
-        print_json(found)
-        return
-    rows = [
+    rows = (
         {"service": one.service, "state": one.state, "boot": one.unit_state, "description": one.description}
         for one in found
         if one.unit_state != "not-found"
-    ]
-    print_table(rows, columns=("service", "state", "boot", "description"))
+    )
+    print_result(output, found, rows=rows, columns=("service", "state", "boot", "description"))
 
 
 def _add_action(action: str, summary: str) -> None:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import rich_click as click
 
-from kvorum.cli.output import print_json, print_table
+from kvorum.cli._printing import print_result
 from kvorum.config.options import APPLIED, Option
 
 if TYPE_CHECKING:
@@ -44,10 +44,9 @@ def time_text(time_s: int) -> str:
 
 
 def show(found: object, output: str, columns: str, rows: Sequence[Sequence[object]]) -> None:
-    if output == "json":
-        print_json(found)
-    else:
-        print_table([dict(zip(columns.split(), row, strict=True)) for row in rows], columns=columns.split())
+    print_result(
+        output, found, rows=(dict(zip(columns.split(), row, strict=True)) for row in rows), columns=columns.split()
+    )
 
 
 def result_texts(one: "BackupJob | BackupCoverage | RealmSyncJob") -> tuple[str, str]:

@@ -3,8 +3,9 @@
 import rich_click as click
 
 from kvorum.cli import live_names
+from kvorum.cli._printing import print_result
 from kvorum.cli.arguments import wait_option
-from kvorum.cli.output import output_option, print_json, print_table
+from kvorum.cli.output import output_option
 from kvorum.cli.progress import finish
 from kvorum.cli.session import Session
 from kvorum.cli.storages.storage_disks import node_option
@@ -53,10 +54,7 @@ def list_images(session: Session, word: str, node: str, output: str) -> None:
         click.echo("The list is empty. Run 'kvorum image update' first.", err=True)
     found = [one for one in known if word.lower() in one.name.lower()]
     columns = ("name", "content", "source", "version")
-    if output == "json":
-        print_json(found)
-    else:
-        print_table([{name: getattr(one, name) for name in columns} for one in found], columns=columns)
+    print_result(output, found, rows=({name: getattr(one, name) for name in columns} for one in found), columns=columns)
 
 
 @image.command()

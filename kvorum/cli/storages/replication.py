@@ -5,8 +5,9 @@ import time
 import rich_click as click
 
 from kvorum.cli import live_names
+from kvorum.cli._printing import print_result
 from kvorum.cli.escaping import printable
-from kvorum.cli.output import Command, output_option, print_json, print_table
+from kvorum.cli.output import Command, output_option
 from kvorum.cli.progress import finish
 from kvorum.cli.session import Session
 from kvorum.errors import InvalidInput
@@ -57,10 +58,7 @@ def list_jobs(session: Session, vmid: int | None, output: str) -> None:
       kvorum replication list
     """
     jobs, now = session.client.replication.jobs(vmid or 0), time.time()
-    if output == "json":
-        print_json(jobs)
-        return
-    rows = [
+    rows = (
         {
             "job": job.id,
             "source": job.source,
@@ -72,8 +70,10 @@ def list_jobs(session: Session, vmid: int | None, output: str) -> None:
             "error": job.status.error,
         }
         for job in jobs
-    ]
-    print_table(rows, columns=("job", "source", "target", "schedule", "state", "age", "next", "error"))
+    )
+    print_result(
+        output, jobs, rows=rows, columns=("job", "source", "target", "schedule", "state", "age", "next", "error")
+    )
 
 
 @replication.command()

@@ -5,8 +5,9 @@ from typing import TYPE_CHECKING, TextIO
 import rich_click as click
 
 from kvorum.cli import live_names
+from kvorum.cli._printing import print_result
 from kvorum.cli.arguments import parse_settings
-from kvorum.cli.output import output_option, print_fields, print_json, print_table, short
+from kvorum.cli.output import output_option, short
 from kvorum.cli.session import Session, dry_run_option
 from kvorum.cli.storages.storage_disks import COMMANDS
 from kvorum.config.options.storage import STORAGE_SCHEMAS
@@ -69,10 +70,7 @@ def list_storages(session: Session, output: str) -> None:
     """
     found = session.client.storages.list()
     _warn(*session.client.storages.problems())
-    if output == "json":
-        print_json(found)
-        return
-    rows = [
+    rows = (
         {
             "storage": one.storage,
             "type": one.type,
@@ -83,8 +81,8 @@ def list_storages(session: Session, output: str) -> None:
             "enabled": one.options.get("disable", "0") == "0",
         }
         for one in found
-    ]
-    print_table(rows, columns=("storage", "type", "path", "content", "nodes", "shared", "enabled"))
+    )
+    print_result(output, found, rows=rows, columns=("storage", "type", "path", "content", "nodes", "shared", "enabled"))
 
 
 @storage.command()
@@ -104,10 +102,7 @@ def status(session: Session, name: str, output: str) -> None:
     for one in found:
         messages = (text for text in (one.error, *one.warnings) if text and text not in problems)
         _warn(*(f"{one.storage} on {short(one.node)}: {text}" for text in messages))
-    if output == "json":
-        print_json(found)
-        return
-    rows = [
+    rows = (
         {
             "storage": one.storage,
             "node": short(one.node),
@@ -118,8 +113,10 @@ def status(session: Session, name: str, output: str) -> None:
             "used %": 100 * one.used_bytes / one.total_bytes if one.total_bytes else None,
         }
         for one in found
-    ]
-    print_table(rows, columns=("storage", "node", "active", "total gib", "used gib", "free gib", "used %"))
+    )
+    print_result(
+        output, found, rows=rows, columns=("storage", "node", "active", "total gib", "used gib", "free gib", "used %")
+    )
 
 
 @storage.command("options")
@@ -133,10 +130,7 @@ def list_options(kind: str, output: str) -> None:
       kvorum storage options nfs
     """
     rows = [one.as_dict() for one in STORAGE_SCHEMAS[kind].options.values() if not one.internal]
-    if output == "json":
-        print_json(rows)
-    else:
-        print_table(rows, columns=("name", "type", "required", "default", "support", "description"))
+    print_result(output, rows, rows=rows, columns=("name", "type", "required", "default", "support", "description"))
 
 
 @storage.command(help=_ADD_HELP)
@@ -212,7 +206,8 @@ def _warn(*messages: str) -> None:
 
 
 def _show(changed: "pb.Storage", output: str) -> None:
-    if output == "json":
-        print_json(changed)
-    else:
-        print_fields({"storage": changed.storage, "type": changed.type, **dict(sorted(changed.options.items()))})
+    print_result(
+        output,
+        changed,
+        fields={"storage": changed.storage, "type": changed.type, **dict(sorted(changed.options.items()))},
+    )

@@ -6,8 +6,9 @@ from typing import Any
 import rich_click as click
 
 from kvorum.cli import live_names
+from kvorum.cli._printing import print_result
 from kvorum.cli.arguments import parse_settings, wait_option
-from kvorum.cli.output import output_option, print_fields, print_json, print_table
+from kvorum.cli.output import output_option
 from kvorum.cli.progress import finish
 from kvorum.cli.session import Session
 from kvorum.config.sizes import GIB
@@ -33,10 +34,9 @@ def scan(session: Session, kind: str, server: str, username: str, node: str, out
     """
     password = click.prompt("Password", hide_input=True, err=True) if username else ""
     found = session.client.storages.scan(kind, server, node=node, username=username, password=password)
-    if output == "json":
-        print_json(found)
-    else:
-        print_table([{"name": one.name, "detail": one.detail} for one in found], columns=("name", "detail"))
+    print_result(
+        output, found, rows=({"name": one.name, "detail": one.detail} for one in found), columns=("name", "detail")
+    )
 
 
 @click.command()
@@ -51,12 +51,9 @@ def disks(session: Session, node: str, output: str) -> None:
       kvorum storage disks --node n2
     """
     found = session.client.storages.disks(node=node)
-    if output == "json":
-        print_json(found)
-        return
     columns = ("path", "type", "usage", "health", "model", "serial")
-    rows = [{"size gib": one.size_bytes / GIB, **{name: getattr(one, name) for name in columns}} for one in found]
-    print_table(rows, columns=(*columns, "size gib"))
+    rows = ({"size gib": one.size_bytes / GIB, **{name: getattr(one, name) for name in columns}} for one in found)
+    print_result(output, found, rows=rows, columns=(*columns, "size gib"))
 
 
 @click.command()
@@ -71,10 +68,7 @@ def pools(session: Session, node: str, output: str) -> None:
       kvorum storage pools --node n2
     """
     found = session.client.storages.pools(node=node)
-    if output == "json":
-        print_json(found)
-        return
-    rows = [
+    rows = (
         {
             "name": one.name,
             "type": one.type,
@@ -84,8 +78,8 @@ def pools(session: Session, node: str, output: str) -> None:
             "used gib": one.used_bytes / GIB if one.size_bytes else "",
         }
         for one in found
-    ]
-    print_table(rows, columns=("name", "type", "on", "health", "size gib", "used gib"))
+    )
+    print_result(output, found, rows=rows, columns=("name", "type", "on", "health", "size gib", "used gib"))
 
 
 @click.command()
@@ -101,12 +95,14 @@ def zpool(session: Session, name: str, node: str, output: str) -> None:
       kvorum storage zpool tank --node n2
     """
     found = session.client.storages.zfs_pool(name, node=node)
-    if output == "json":
-        print_json(found)
-        return
     headings = ("pool", "state", "status", "action", "scan", "errors")
-    print_fields({key: found.fields[key] for key in headings if key in found.fields})
-    print_table(list(_device_rows(found.devices)), columns=("device", "state", "errors", "note"))
+    print_result(
+        output,
+        found,
+        fields={key: found.fields[key] for key in headings if key in found.fields},
+        rows=list(_device_rows(found.devices)),
+        columns=("device", "state", "errors", "note"),
+    )
 
 
 def _device_rows(devices: Iterable[Any], depth: int = 0) -> Iterator[dict[str, str]]:
@@ -163,12 +159,12 @@ def orphans(session: Session, name: str, node: str, output: str) -> None:
       kvorum storage orphans local
     """
     found = session.client.storages.orphans(name, node=node)
-    if output == "json":
-        print_json(found)
-    else:
-        print_table(
-            [{"volid": one.volid, "size gib": one.size_bytes / GIB} for one in found], columns=("volid", "size gib")
-        )
+    print_result(
+        output,
+        found,
+        rows=({"volid": one.volid, "size gib": one.size_bytes / GIB} for one in found),
+        columns=("volid", "size gib"),
+    )
 
 
 COMMANDS = (scan, disks, pools, zpool, init_disk, orphans)

@@ -10,8 +10,9 @@ from rich.console import Console
 from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TransferSpeedColumn
 
 from kvorum.cli import live_names
+from kvorum.cli._printing import print_result
 from kvorum.cli.arguments import wait_option
-from kvorum.cli.output import output_option, print_json, print_table
+from kvorum.cli.output import output_option
 from kvorum.cli.progress import finish
 from kvorum.cli.session import Session
 from kvorum.cli.storages.volume_trash import trash
@@ -70,10 +71,7 @@ def list_volumes(session: Session, storage: str, content: str, vmid: int, node: 
       kvorum volume list local --content iso
     """
     found = session.client.volumes.list(storage, node=node, content=content, vmid=vmid)
-    if output == "json":
-        print_json(found)
-        return
-    rows = [
+    rows = (
         {
             "volume": one.volid,
             "content": one.content,
@@ -82,8 +80,8 @@ def list_volumes(session: Session, storage: str, content: str, vmid: int, node: 
             "guest": one.vmid or "",
         }
         for one in found
-    ]
-    print_table(rows, columns=("volume", "content", "format", "size", "guest"))
+    )
+    print_result(output, found, rows=rows, columns=("volume", "content", "format", "size", "guest"))
 
 
 @volume.command()
@@ -152,10 +150,7 @@ def upload(
             volid = _send(session, stream, file, node=node)
     except OSError as error:
         raise InvalidInput(f"cannot read {path}: {error.strerror}", field="FILE") from error
-    if output == "json":
-        print_json({"volid": volid})
-    else:
-        click.echo(volid)
+    print_result(output, {"volid": volid}, lines=[volid])
 
 
 @volume.command()

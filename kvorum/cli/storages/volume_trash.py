@@ -5,8 +5,9 @@ import time
 import rich_click as click
 
 from kvorum.cli import live_names
+from kvorum.cli._printing import print_result
 from kvorum.cli.arguments import wait_option
-from kvorum.cli.output import output_option, print_json, print_table
+from kvorum.cli.output import output_option
 from kvorum.cli.progress import finish
 from kvorum.cli.session import Session
 
@@ -36,10 +37,7 @@ def list_entries(session: Session, storage: str, vmid: int, output: str) -> None
       kvorum volume trash list --vmid 100
     """
     entries = session.client.trash.list(storage=storage, vmid=vmid)
-    if output == "json":
-        print_json(entries)
-        return
-    rows = [
+    rows = (
         {
             "entry": one.id,
             "type": one.type,
@@ -50,8 +48,10 @@ def list_entries(session: Session, storage: str, vmid: int, output: str) -> None
             "volumes": ", ".join(volume.volid for volume in one.volumes),
         }
         for one in entries
-    ]
-    print_table(rows, columns=("entry", "type", "guest", "node", "deleted", "expires", "volumes"))
+    )
+    print_result(
+        output, entries, rows=rows, columns=("entry", "type", "guest", "node", "deleted", "expires", "volumes")
+    )
 
 
 @trash.command()
