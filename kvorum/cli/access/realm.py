@@ -6,6 +6,7 @@ import rich_click as click
 
 from kvorum.cli import live_names
 from kvorum.cli._printing import print_result
+from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.access.realm_job import job
 from kvorum.cli.access.user import read_password
 from kvorum.cli.arguments import parse_settings, wait_option
@@ -17,7 +18,7 @@ from kvorum.errors import InvalidInput
 SECURE = {"ldap": {"mode": "ldaps"}, "ad": {"mode": "ldaps"}}
 
 
-@click.group()
+@click.group(cls=SynonymGroup)
 def realm() -> None:
     """Manage authentication realms.
 

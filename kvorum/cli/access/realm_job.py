@@ -5,6 +5,7 @@ from typing import Any
 import rich_click as click
 
 from kvorum.cli import live_names
+from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.arguments import wait_option
 from kvorum.cli.output import output_option
 from kvorum.cli.progress import finish
@@ -15,7 +16,7 @@ from kvorum.config.backup import REALM_SYNC_OPTIONS
 _options = setting_options({name: one for name, one in REALM_SYNC_OPTIONS.items() if not one.fixed})
 
 
-@click.group()
+@click.group(cls=SynonymGroup)
 def job() -> None:
     """Manage jobs that sync LDAP and Active Directory realms on a schedule.
 

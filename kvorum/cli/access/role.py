@@ -6,12 +6,13 @@ import rich_click as click
 
 from kvorum.cli import live_names
 from kvorum.cli._printing import print_result
+from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.output import output_option
 from kvorum.cli.session import Session, dry_run_option
 from kvorum.errors import NotFound
 
 
-@click.group()
+@click.group(cls=SynonymGroup)
 def role() -> None:
     """Manage roles (named sets of privileges).
 

@@ -4,13 +4,14 @@ import rich_click as click
 
 from kvorum.cli import live_names
 from kvorum.cli._printing import print_result
+from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.access.user import moment, parse_moment
 from kvorum.cli.output import output_option, print_json
 from kvorum.cli.session import Session, dry_run_option
 from kvorum.errors import InvalidInput
 
 
-@click.group()
+@click.group(cls=SynonymGroup)
 def token() -> None:
     """Manage API tokens.
 

@@ -11,6 +11,7 @@ import rich_click as click
 
 from kvorum.cli import live_names
 from kvorum.cli._printing import print_result
+from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.output import output_option, print_json, print_table
 from kvorum.cli.session import Session, dry_run_option
 from kvorum.errors import InvalidInput
@@ -20,7 +21,7 @@ Answer = TypeVar("Answer")
 COLUMNS = ("user", "enabled", "expires", "name", "email", "groups", "tokens", "comment")
 
 
-@click.group()
+@click.group(cls=SynonymGroup)
 def user() -> None:
     """Manage users, passwords and second factors.
 

@@ -6,6 +6,7 @@ import rich_click as click
 
 from kvorum.cli import live_names
 from kvorum.cli._printing import print_result
+from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.availability import ha_explain, ha_maintenance, ha_moves, ha_rule, ha_status
 from kvorum.cli.output import output_option, print_json
 from kvorum.cli.session import Session, dry_run_option
@@ -21,7 +22,7 @@ tries_type = click.IntRange(0, 10)
 priority_type = click.IntRange(-1000, 1000)
 
 
-@click.group()
+@click.group(cls=SynonymGroup)
 def ha() -> None:
     """Manage high availability.
 

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 import rich_click as click
 
 from kvorum.cli import live_names
+from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.output import output_option, print_json, print_table
 from kvorum.cli.session import Session, dry_run_option
 from kvorum.errors import InvalidInput, KvorumError, Refused
@@ -21,7 +22,7 @@ OWN = {"nodes": "node-affinity", "affinity": "resource-affinity", "after": "star
        "deadline_seconds": "start-order"}  # fmt: skip
 
 
-@click.group()
+@click.group(cls=SynonymGroup)
 def rule() -> None:
     """Manage affinity and start order rules.
 

@@ -6,6 +6,7 @@ from importlib.metadata import entry_points
 import rich_click as click
 
 from kvorum.cli._printing import print_result
+from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.configuration import store_history
 from kvorum.cli.configuration.store_limits import limits, usage
 from kvorum.cli.configuration.store_locks import lock, locks, unlock
@@ -16,7 +17,7 @@ from kvorum.cli.session import Session
 _ENTRY_POINT_GROUP = "kvorum.store_commands"
 
 
-class _Store(click.RichGroup):
+class _Store(SynonymGroup):
     """A command group that also loads the offline commands, for a stopped clusterfs, from entry points."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:

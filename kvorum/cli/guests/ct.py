@@ -5,6 +5,7 @@ from typing import IO
 import rich_click as click
 
 from kvorum.cli import live_names
+from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.access.user import read_password
 from kvorum.cli.arguments import parse_settings, wait_option
 from kvorum.cli.guests import ct_exec
@@ -19,7 +20,7 @@ from kvorum.errors import Refused
 from kvorum.ids import parse_vmid
 
 
-@click.group(cls=click.RichGroup)
+@click.group(cls=SynonymGroup)
 def ct() -> None:
     """Create and manage containers."""
 

@@ -3,13 +3,14 @@
 import rich_click as click
 
 from kvorum.cli._printing import print_result
+from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.guests.disk_verbs import add_disk_verbs
 from kvorum.cli.guests.guest_verbs import add_verbs
 from kvorum.cli.output import output_option
 from kvorum.cli.session import Session
 
 
-@click.group(cls=click.RichGroup)
+@click.group(cls=SynonymGroup)
 def guest() -> None:
     """Manage both VMs and containers.
 

@@ -3,6 +3,7 @@
 import rich_click as click
 
 from kvorum.cli._printing import print_result
+from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.output import output_option
 from kvorum.cli.session import Session
 
@@ -10,7 +11,7 @@ _KINDS = ("pci", "usb")
 _kind = click.argument("kind", type=click.Choice(_KINDS))
 
 
-@click.group(cls=click.RichGroup)
+@click.group(cls=SynonymGroup)
 def mapping() -> None:
     """Name PCI and USB devices for passthrough.
 

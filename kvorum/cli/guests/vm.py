@@ -5,6 +5,7 @@ import sys
 import rich_click as click
 
 from kvorum.cli import live_names
+from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.arguments import parse_settings, wait_option
 from kvorum.cli.guests.common import check_kind
 from kvorum.cli.guests.disk_verbs import add_disk_verbs
@@ -18,7 +19,7 @@ from kvorum.config.os_presets import PRESETS, apply_preset
 from kvorum.ids import parse_vmid
 
 
-@click.group(cls=click.RichGroup)
+@click.group(cls=SynonymGroup)
 def vm() -> None:
     """Create and manage virtual machines."""
 

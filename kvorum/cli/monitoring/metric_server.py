@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 import rich_click as click
 
 from kvorum.cli._printing import print_result
+from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.arguments import parse_settings
 from kvorum.cli.output import output_option, print_options
 from kvorum.cli.session import Session
@@ -21,7 +22,7 @@ _token = click.option(
 )
 
 
-@click.group("metric-server", cls=click.RichGroup)
+@click.group("metric-server", cls=SynonymGroup)
 def metric_server() -> None:
     """Send metrics to InfluxDB and Graphite.
 

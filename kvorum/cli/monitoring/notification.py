@@ -6,6 +6,7 @@ from collections.abc import Sequence
 import rich_click as click
 
 from kvorum.cli._printing import print_result
+from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.output import output_option
 from kvorum.cli.session import Session
 
@@ -13,7 +14,7 @@ SECRET_KEYS = ("password", "token", "secret")
 KINDS = ("sendmail", "smtp", "gotify", "webhook", "matcher")
 
 
-@click.group()
+@click.group(cls=SynonymGroup)
 def notification() -> None:
     """Manage notification targets and matchers.
 

@@ -8,6 +8,7 @@ from typing import BinaryIO
 import rich_click as click
 
 from kvorum.cli._printing import print_result
+from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.arguments import parse_settings
 from kvorum.cli.output import Command, output_option, print_fields, print_json, print_table
 from kvorum.cli.session import Session, dry_run_option
@@ -19,7 +20,7 @@ from kvorum.firewall.syntax import parse_line
 ROLLBACK_S = 60
 
 
-@click.group()
+@click.group(cls=SynonymGroup)
 def firewall() -> None:
     """Manage the firewall.
 

@@ -5,6 +5,7 @@ from typing import TextIO
 
 import rich_click as click
 
+from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.arguments import parse_settings
 from kvorum.cli.output import output_option, print_json, print_table
 from kvorum.cli.progress import finish
@@ -20,7 +21,7 @@ _rollback_option = click.option(
 )
 
 
-@click.group()
+@click.group(cls=SynonymGroup)
 def network() -> None:
     """Manage a node's bridges, bonds and VLANs.
 

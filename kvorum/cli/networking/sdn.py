@@ -3,6 +3,7 @@
 import rich_click as click
 
 from kvorum.cli._printing import print_result
+from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.arguments import parse_settings, wait_option
 from kvorum.cli.output import output_option, print_json, print_table
 from kvorum.cli.progress import finish
@@ -11,7 +12,7 @@ from kvorum.cli.session import Session
 _PENDING = "pending until 'kvorum sdn apply'"
 
 
-@click.group()
+@click.group(cls=SynonymGroup)
 def sdn() -> None:
     """Manage cluster-wide guest networks.
 

@@ -5,6 +5,7 @@ from typing import IO
 import rich_click as click
 
 from kvorum.cli._printing import print_result
+from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.arguments import parse_settings
 from kvorum.cli.output import output_option
 from kvorum.cli.session import Session
@@ -16,7 +17,7 @@ _data = click.option(
 )
 
 
-@click.group(cls=click.RichGroup)
+@click.group(cls=SynonymGroup)
 def plugin() -> None:
     """Manage DNS plugins, for hosts that the CA cannot reach.
 

@@ -6,6 +6,7 @@ import rich_click as click
 
 from kvorum.cli import live_names
 from kvorum.cli._printing import print_result
+from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.arguments import wait_option
 from kvorum.cli.nodes import acme_plugin
 from kvorum.cli.output import local_time, output_option
@@ -18,7 +19,7 @@ node_option = click.option(
 )
 
 
-@click.group()
+@click.group(cls=SynonymGroup)
 def certificate() -> None:
     """Manage HTTPS certificates (port 8006).
 

@@ -2,6 +2,7 @@
 
 import rich_click as click
 
+from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.output import output_option, print_json, print_table, short
 from kvorum.cli.session import Session
 from kvorum.errors import InvalidInput
@@ -57,7 +58,7 @@ def print_links(nodes: list[cluster_pb2.Node]) -> None:
     )
 
 
-@click.group()
+@click.group(cls=SynonymGroup)
 def link() -> None:
     """Manage redundant cluster links."""
 

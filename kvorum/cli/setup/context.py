@@ -2,12 +2,13 @@
 
 import rich_click as click
 
+from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.live_names import context_names
 from kvorum.cli.output import output_option, print_json, print_table
 from kvorum.errors import InvalidInput
 
 
-@click.group()
+@click.group(cls=SynonymGroup)
 def context() -> None:
     """Manage saved cluster connections.
 

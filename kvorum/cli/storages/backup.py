@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import rich_click as click
 
+from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.arguments import wait_option
 from kvorum.cli.output import output_option, short
 from kvorum.cli.progress import finish
@@ -97,7 +98,7 @@ def _run(session: Session, values: Mapping[str, str], node: str, *, wait: bool, 
         raise NotFound("no guest matches the selection", remedy="see 'kvorum guest list'")
 
 
-@click.group()
+@click.group(cls=SynonymGroup)
 def backup() -> None:
     """Back up and restore guests.
 

@@ -4,6 +4,7 @@ from typing import Any
 
 import rich_click as click
 
+from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.arguments import wait_option
 from kvorum.cli.output import output_option
 from kvorum.cli.progress import finish
@@ -38,7 +39,7 @@ def _job_group(job_type: str, noun: str, settings: str) -> click.Group:
     def described(summary: str, example: str) -> str:
         return f"{summary}\n\n\b\nExample:\n  kvorum backup {job_type}-job {example}"
 
-    @click.group(f"{job_type}-job", help=described(f"Manage {noun} jobs.", "list"))
+    @click.group(f"{job_type}-job", help=described(f"Manage {noun} jobs.", "list"), cls=SynonymGroup)
     def group() -> None:
         pass
 

@@ -6,6 +6,7 @@ import rich_click as click
 
 from kvorum.cli import live_names
 from kvorum.cli._printing import print_result
+from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.escaping import printable
 from kvorum.cli.output import Command, output_option
 from kvorum.cli.progress import finish
@@ -16,7 +17,7 @@ from kvorum.ids import VMID_MAX, VMID_MIN
 _VMID = click.IntRange(VMID_MIN, VMID_MAX)
 
 
-@click.group()
+@click.group(cls=SynonymGroup)
 def replication() -> None:
     """Replicate guests' ZFS volumes to other nodes.
 

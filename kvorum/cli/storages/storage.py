@@ -6,6 +6,7 @@ import rich_click as click
 
 from kvorum.cli import live_names
 from kvorum.cli._printing import print_result
+from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.arguments import parse_settings
 from kvorum.cli.output import output_option, short
 from kvorum.cli.session import Session, dry_run_option
@@ -44,7 +45,7 @@ _secret_option = click.option(
 )
 
 
-@click.group(commands=COMMANDS)
+@click.group(commands=COMMANDS, cls=SynonymGroup)
 def storage() -> None:
     """Configure storage and show its usage.
 

@@ -11,6 +11,7 @@ from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, Trans
 
 from kvorum.cli import live_names
 from kvorum.cli._printing import print_result
+from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.arguments import wait_option
 from kvorum.cli.output import output_option
 from kvorum.cli.progress import finish
@@ -35,7 +36,7 @@ node_option = click.option(
 )
 
 
-@click.group()
+@click.group(cls=SynonymGroup)
 def volume() -> None:
     """Manage disks, ISO images, templates and backups.
 
