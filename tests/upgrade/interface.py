@@ -83,7 +83,7 @@ def routes():
 
 def lines():
     for found in pkgutil.walk_packages(kvorum.__path__, "kvorum."):
-        if not found.name.startswith("kvorum.v1") and not found.name.endswith("__main__"):
+        if not found.name.startswith("kvorum.v1") and "._" not in found.name:
             yield from members(found.name, importlib.import_module(found.name), found.name)
     for name in OLD_MODULES:
         module = importlib.import_module(name)

@@ -104,6 +104,15 @@ def test_nothing_released_requires_a_new_argument(released, current):
     assert sorted(line for line in demands if line.partition(" | ")[0] in released) == []
 
 
+def test_a_new_name_is_public_only_if_the_reference_lists_it():
+    released = set().union(*(recorded(release, "interface") for release in RELEASES))
+    names = {line for line in output_of("interface.py").splitlines() if re.fullmatch(r"kvorum(\.\w+)+", line)}
+    listed = set(re.findall(r"(?m)^\| `(kvorum\.[\w.]+)` \| \w", (ROOT / "docs/reference/python.md").read_text()))
+    assert len(names) > 1900
+    assert sorted(names - released - listed) == [], "start the name or its module with _, or document it"
+    assert sorted(listed - names) == []
+
+
 def test_the_version_is_not_older_than_a_release():
     version = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
     versions = [tuple(map(int, str(one).split("."))) for one in (*RELEASES, version)]
