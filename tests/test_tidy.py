@@ -4,8 +4,10 @@ import ast
 import re
 import subprocess
 from functools import cache
+from graphlib import TopologicalSorter
 from pathlib import Path
 
+import grimp
 import pytest
 
 ROOT = Path(__file__).parent.parent
@@ -122,6 +124,13 @@ def test_pure_code_imports_no_clock_randomness_files_network_or_processes() -> N
     pure = {*marked, *(path for path in SOURCES if packages.intersection(path.parents))}
     assert len(pure) > 150
     assert sorted(f"{name(path)}: {one}" for path in pure for one in imports(path) if one.split(".")[0] in IMPURE) == []
+
+
+def test_no_modules_import_each_other() -> None:
+    """Imports inside functions and for type checking count too."""
+    graph = grimp.build_graph(*TOP_PACKAGES, cache_dir=None)
+    imported = {module: graph.find_modules_directly_imported_by(module) - {module} for module in graph.modules}
+    assert set(TopologicalSorter(imported).static_order()) == graph.modules
 
 
 def test_decisions_are_numbered_without_a_gap() -> None:

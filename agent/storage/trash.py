@@ -9,7 +9,8 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
-from typing import TYPE_CHECKING
+from pathlib import Path
+from typing import Protocol
 
 from msgspec.structs import replace
 
@@ -17,7 +18,7 @@ from kvorum.errors import AlreadyExists, KvorumError, NotFound, QuotaExceeded, R
 from kvorum.ids import Vmid, Volid, parse_volid
 
 from .connection import connected, report
-from .driver import Renames, SnapshotMethod
+from .driver import Renames, SnapshotMethod, Status, StorageOptions, VolumeInfo
 from .drivers.zfspool import ZfsStorage, zfs
 from .environment import local_lock
 from .file_storage import FileStorage, layers_of
@@ -34,9 +35,7 @@ from .trash_records import (
     items_on,
     select_for_purge,
 )
-
-if TYPE_CHECKING:
-    from .manager import Storages
+from .users import Users
 
 log = logging.getLogger(__name__)
 
@@ -48,10 +47,28 @@ _RENEW_S, _HOLD_S = 60.0, 600.0
 _RELEASE_TRIES, _RELEASE_WAIT_S = 10, 2.0
 
 
+class Volumes(Protocol):
+    """The operations of `Storages` that the trash uses."""
+
+    def options(self, storage: str) -> StorageOptions: ...
+    def path(self, volid: Volid) -> Path: ...
+    def format(self, volid: Volid) -> str: ...
+    def snapshot_method(self, volid: Volid) -> SnapshotMethod: ...
+    def is_base(self, volid: Volid) -> bool: ...
+    def base_of(self, volid: Volid) -> Volid | None: ...
+    def require_renamable(self, volid: Volid) -> Renames: ...
+    async def status(self, storage: str) -> Status: ...
+    async def describe(self, volid: Volid) -> VolumeInfo: ...
+    async def exists(self, volid: Volid) -> bool: ...
+    async def users(self, volid: Volid) -> Users: ...
+    async def deactivate(self, volid: Volid) -> None: ...
+    async def free(self, volid: Volid) -> None: ...
+
+
 class Trash:
     """The trash of the storages that one node can use."""
 
-    def __init__(self, storages: "Storages", records: TrashRecords, node: str) -> None:
+    def __init__(self, storages: Volumes, records: TrashRecords, node: str) -> None:
         self._storages, self.records, self.node = storages, records, node
 
     async def holder_of(self, volid: Volid) -> str:

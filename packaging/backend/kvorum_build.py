@@ -66,7 +66,8 @@ def _generate_python() -> None:
     outputs = ["--python_out=.", "--grpc_python_out=.", "--mypy_out=quiet:.", "--mypy_grpc_out=quiet:."]
     subprocess.run([sys.executable, "-m", "grpc_tools.protoc", "-Iproto", *outputs, *protos], check=True)
     Path("kvorum/v1/__init__.py").write_text('"""Messages and services, generated from proto/. Do not edit."""\n')
-    subprocess.run([sys.executable, "tools/aio-stubs"], check=True)
+    for tool in ("tools/request-stubs", "tools/aio-stubs"):
+        subprocess.run([sys.executable, tool], check=True)
 
 
 def _build_web_ui() -> None:

@@ -1,4 +1,5 @@
 /** Task names and polling. */
+import { signal } from "@preact/signals";
 import { ApiError, get, invalidate, type Result, url } from "@/api";
 import { expired } from "@/api/credentials";
 import { capitalize } from "@/lib/format";
@@ -100,3 +101,6 @@ export async function waitForTask(upid: string): Promise<string> {
     return task.exitstatus ?? "";
   }
 }
+
+/** Set this to show a task from a component that the task viewer itself uses. */
+export const requestedTask = signal<{ upid: string }>();

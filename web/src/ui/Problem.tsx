@@ -1,6 +1,6 @@
 import { explain } from "@/lib/problems";
 import { link, nodes, storages } from "@/state";
-import { showTask } from "./tasks";
+import { requestedTask } from "@/state/tasks";
 
 /** Leaving the page would not close a dialog, and closing it would lose its input. */
 function preferNewTabInDialog({ currentTarget: anchor }: { currentTarget: HTMLAnchorElement }) {
@@ -25,7 +25,13 @@ export function Problem({ text }: { text: string }) {
       {cause} {advice && `${advice} `}
       {page && <FixLink href={link(...page.path)} label={page.label} />}
       {!page && upid && (
-        <button type="button" class="link fix" onClick={() => showTask(upid)}>
+        <button
+          type="button"
+          class="link fix"
+          onClick={() => {
+            requestedTask.value = { upid };
+          }}
+        >
           Show task log
         </button>
       )}

@@ -1,15 +1,6 @@
 /** Form controls for single values, and what all controls share. */
 import { useEffect, useState } from "preact/hooks";
-import { type Choice, type Field, isChecked } from "./fields";
-
-export interface ControlProps {
-  id: string;
-  field: Field;
-  value: unknown;
-  choices: Choice[];
-  invalid: boolean;
-  onChange: (value: unknown) => void;
-}
+import { type Choice, type ControlProps, isChecked } from "./fields";
 
 const TYPING_PAUSE_MS = 500;
 

@@ -1,7 +1,6 @@
 /** Form field definitions, and the conversion of form values to request parameters. */
 import type { ComponentChildren, FunctionComponent } from "preact";
 import type { Params } from "@/api";
-import type { ControlProps } from "./controls";
 
 export type Values = Record<string, unknown>;
 export interface Choice {
@@ -137,4 +136,13 @@ export function updateParams(values: Values, initial: Values): Params {
 /** Like `updateParams`, for routes that have no `delete` parameter and clear a value with an empty string. */
 export function overwriteParams(values: Values, initial: Values): Params {
   return Object.fromEntries(Object.entries(changedValues(values, initial)).map(([name, value]) => [name, value ?? ""]));
+}
+
+export interface ControlProps {
+  id: string;
+  field: Field;
+  value: unknown;
+  choices: Choice[];
+  invalid: boolean;
+  onChange: (value: unknown) => void;
 }

@@ -13,5 +13,6 @@ export * from "./Problem";
 export * from "./resources";
 export * from "./Table";
 export * from "./Tags";
+export * from "./ToastList";
 export * from "./tasks";
-export * from "./toasts";
+export { type Tone, toast } from "./toasts";

@@ -1,10 +1,11 @@
 /** Form controls for lists: checklists, chips and priorities. */
+
 import { ChevronDown, ChevronUp, GripVertical, X } from "lucide-preact";
 import { useRef, useState } from "preact/hooks";
 import { splitList } from "@/lib/format";
 import { Button } from "./Button";
-import { aria, type ControlProps, including, Options, typed } from "./controls";
-import type { Choice } from "./fields";
+import { aria, including, Options, typed } from "./controls";
+import type { Choice, ControlProps } from "./fields";
 import { tagColors } from "./Tags";
 
 const FILTER_ABOVE = 12;

@@ -1,9 +1,11 @@
 /** Form controls for a job's schedule and retention. */
+
 import { useRef } from "preact/hooks";
 import { type Result, useApi } from "@/api";
 import { capitalize, plural } from "@/lib/format";
 import { formatProperties, parseProperties } from "@/lib/properties";
-import { type ControlProps, Options, typed, useSettled } from "./controls";
+import { Options, typed, useSettled } from "./controls";
+import type { ControlProps } from "./fields";
 import { isChecked, labelled, toChoice } from "./fields";
 import { escapeItem, group, unescapeItem } from "./listControls";
 

@@ -4,7 +4,16 @@ import { type ApiRequest, del, get, type Result, send, type Task, useQuery } fro
 import { capitalize, dateTime, duration } from "@/lib/format";
 import { plainText } from "@/lib/problems";
 import { needs, session } from "@/state";
-import { isUpid, type TaskStatus, taskFailed, taskPath, taskTitle, waitForTask, withLog } from "@/state/tasks";
+import {
+  isUpid,
+  requestedTask,
+  type TaskStatus,
+  taskFailed,
+  taskPath,
+  taskTitle,
+  waitForTask,
+  withLog,
+} from "@/state/tasks";
 import { Button } from "./Button";
 import { showDialog } from "./Dialog";
 import { Badge, Loaded } from "./display";
@@ -30,6 +39,8 @@ export async function runRequest(request: ApiRequest) {
 export function showTask(upid: string) {
   showDialog(taskTitle(upid), <TaskView upid={upid} />, true);
 }
+
+requestedTask.subscribe((request) => request && showTask(request.upid));
 
 function Outcome({ status }: { status?: string }) {
   if (!status)

@@ -3,7 +3,8 @@ import { Plus, X } from "lucide-preact";
 import { useLayoutEffect, useRef } from "preact/hooks";
 import { isColor } from "@/state/tagStyle";
 import { Button, isChecked, readableOn, tagColors, tagError, type Values } from "@/ui";
-import { type ControlProps, Options } from "@/ui/controls";
+import { Options } from "@/ui/controls";
+import type { ControlProps } from "@/ui/fields";
 import { escapeItem, group, unescapeItem } from "@/ui/listControls";
 import "./tagColors.css";
 

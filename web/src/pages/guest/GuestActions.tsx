@@ -1,7 +1,8 @@
 import { type Guest, type Result, useApi } from "@/api";
 import { guestPath } from "@/state";
 import { Button, Menu } from "@/ui";
-import { guestActions, powerActions } from "./actions";
+import { guestActions } from "./actions";
+import { powerActions } from "./power";
 
 export type GuestStatus = Result<"/nodes/{node}/qemu/{vmid}/status/current">;
 

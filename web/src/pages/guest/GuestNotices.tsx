@@ -5,7 +5,7 @@ import { shellCommand } from "@/lib/cli";
 import { can, guestLabel, guestPath, link, needs, nodeOffline, onlineNodes } from "@/state";
 import { taskTitle } from "@/state/tasks";
 import { Button, Copyable, confirmAction, FixLink, Notice, showTask } from "@/ui";
-import { isHaManaged, isHibernated, lockingTask, unlockAction } from "./actions";
+import { isHaManaged, isHibernated, lockingTask, unlockAction } from "./power";
 
 // Most locks last a moment, and the task list may lag behind them.
 const LOCK_NOTICE_MS = 2000;

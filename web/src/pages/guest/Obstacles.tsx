@@ -6,8 +6,8 @@ import { plainText } from "@/lib/problems";
 import { formatProperties, parseProperties } from "@/lib/properties";
 import { guestPath, link, nodes } from "@/state";
 import { type Action, Button, FixLink, Notice } from "@/ui";
-import { canBeUnlocked, powerActions, refusal, unlockAction } from "./actions";
 import type { Config } from "./config";
+import { canBeUnlocked, powerActions, refusal, unlockAction } from "./power";
 
 interface Obstacle {
   /** The config key, if the obstacle is one setting. */

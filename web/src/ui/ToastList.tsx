@@ -1,0 +1,18 @@
+import { X } from "lucide-preact";
+import { Problem } from "./Problem";
+import { dismiss, staysVisible, toasts } from "./toasts";
+
+export function Toasts() {
+  return (
+    <div class="toasts" role="status">
+      {toasts.value.map((entry) => (
+        <div key={entry.text} class={`toast ${entry.tone}`}>
+          <span>{staysVisible(entry.tone) ? <Problem text={entry.text} /> : entry.text}</span>
+          <button type="button" class="button icon-only" aria-label="Dismiss" onClick={() => dismiss(entry)}>
+            <X />
+          </button>
+        </div>
+      ))}
+    </div>
+  );
+}
