@@ -3,7 +3,7 @@
 
 WEB_MODULES := web/node_modules/.package-lock.json
 # Directories are included so that deleting a file also causes a rebuild.
-WEB_SOURCES := $(shell find web/src ! -name openapi.d.ts) $(shell find docs) $(wildcard web/*.html web/*.ts) kvorum/config/os_presets.json
+WEB_SOURCES := $(shell find web/src ! -name openapi.d.ts) $(shell find docs) mkdocs.yml $(wildcard web/*.html web/*.ts web/manual/*.*) kvorum/config/os_presets.json
 
 demo test soak: web
 check: check-web
@@ -27,8 +27,9 @@ bench-web: $(STAMP)/dev web ## measure the web UI's size, and its speed with 5,0
 clean-web:
 	rm -rf gateway/static web/node_modules web/openapi.json web/src/api/openapi.d.ts web/*.tsbuildinfo
 
-gateway/static/index.html: $(WEB_MODULES) $(WEB_SOURCES)
+gateway/static/index.html: $(WEB_MODULES) $(WEB_SOURCES) | $(STAMP)/packages
 	cd web && npm run --silent build -- --logLevel warn
+	$(BIN)/python -m mkdocs build || { rm $@; exit 1; }
 
 $(WEB_MODULES): web/package-lock.json | $(STAMP)/system
 	cd web && npm ci --loglevel=error

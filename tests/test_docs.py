@@ -1,10 +1,12 @@
 """The links, commands and flags in the documentation exist."""
 
 import re
+import runpy
 from itertools import takewhile
 
 import click
 import pytest
+import yaml
 
 from kvorum.cli.main import root
 
@@ -79,9 +81,17 @@ def test_links_lead_to_a_file_and_a_heading():
     ] == []
 
 
-def test_the_readme_links_to_every_page_of_the_manual():
-    readme = (ROOT / "README.md").read_text()
-    assert [page.name for page in (ROOT / "docs/operating").glob("*.md") if f"/{page.name})" not in readme] == []
+def test_the_start_page_has_the_parts_and_pages_of_the_navigation():
+    _, *parts = yaml.safe_load((ROOT / "mkdocs.yml").read_text())["nav"]
+    titles = [title for part in parts for title in part]
+    assert re.findall(r"\[(.*?)\]\(docs/index.md#", (ROOT / "README.md").read_text()) == titles
+    for title, pages in (item for part in parts[:-1] for item in part.items()):
+        assert re.findall(r"\]\((.*)\)", manual.section("docs/index.md", title)) == pages
+
+
+def test_the_command_pages_are_current():
+    pages = runpy.run_path(str(ROOT / "tools/command-reference"))["pages"]()
+    assert {page.name: page.read_text() for page in (ROOT / "docs/commands").iterdir()} == pages, "run make reference"
 
 
 def test_the_readme_has_the_commands_of_getting_started():

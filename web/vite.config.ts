@@ -2,7 +2,6 @@ import { readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";
 import { gzipSync } from "node:zlib";
 import { defineConfig, type Plugin } from "vite";
-import { manual } from "./manual";
 
 /** Write a .gz file beside each asset, so that the gateway never compresses at run time. */
 const precompress: Plugin = {
@@ -44,7 +43,7 @@ const usedIcons: Plugin = {
 };
 
 export default defineConfig({
-  plugins: [usedIcons, manual, licenses, precompress],
+  plugins: [usedIcons, licenses, precompress],
   resolve: { alias: { "@": fileURLToPath(new URL("src", import.meta.url)) } },
   build: {
     outDir: "../gateway/static",

@@ -24,7 +24,7 @@ def get_requires_for_build_wheel(config_settings: Settings = None) -> list[str]:
     if _is_sdist():
         return []
     pins = Path("constraints.txt").read_text().splitlines()
-    return [pin for pin in pins if pin.partition("==")[0] in ("grpcio-tools", "mypy-protobuf")]
+    return [pin for pin in pins if pin.partition("==")[0] in ("grpcio-tools", "mypy-protobuf", "mkdocs")]
 
 
 get_requires_for_build_sdist = get_requires_for_build_editable = get_requires_for_build_wheel
@@ -74,7 +74,7 @@ def _build_web_ui() -> None:
     web = Path("web")
     top = [path for path in web.glob("*") if path.name != "node_modules"]
     sources = top + [path for directory in top if directory.is_dir() for path in directory.rglob("*")]
-    sources += [Path("kvorum/config/os_presets.json"), *Path("docs").rglob("*")]
+    sources += [Path("kvorum/config/os_presets.json"), Path("mkdocs.yml"), *Path("docs").rglob("*")]
     if not _is_outdated(Path("gateway/static/index.html"), sources):
         return
     if shutil.which("npm") is None:
@@ -82,6 +82,9 @@ def _build_web_ui() -> None:
     if _is_outdated(web / "node_modules/.package-lock.json", [web / "package-lock.json"]):
         subprocess.run(["npm", "ci", "--no-audit", "--no-fund"], cwd=web, check=True)
     subprocess.run(["npm", "run", "build"], cwd=web, check=True)
+    if subprocess.run([sys.executable, "-m", "mkdocs", "build"], check=False).returncode:
+        Path("gateway/static/index.html").unlink()  # so that the next build does not take it for complete
+        raise SystemExit("cannot build the manual; see the messages above")
 
 
 def _is_outdated(target: Path, sources: list[Path]) -> bool:

@@ -1,4 +1,4 @@
-"""Guards that keep nodes on different releases compatible. See docs/operating/upgrading.md."""
+"""Guards that keep nodes on different releases compatible. See docs/upgrading/mixed-versions.md."""
 
 import json
 from pathlib import Path

@@ -5,6 +5,7 @@ import re
 from pathlib import Path
 from urllib.parse import urljoin
 
+import pytest
 from playwright.sync_api import expect
 
 from gateway import static_files
@@ -40,3 +41,19 @@ def test_help_opens_the_section_about_the_page(ui):
     with ui.page.context.expect_page() as opened:
         ui.page.get_by_role("link", name="Help", exact=True).click()
     expect(opened.value.locator(":target")).to_have_text("Check a node")
+
+
+@pytest.mark.parametrize(
+    ("words", "section"),
+    [("replace dead node", "Node lost"), ("restore one file", "Single files and disks"), ("team pool", "Pools")],
+)
+def test_search_finds_a_task_among_its_first_results(new_ui, words, section):
+    page = new_ui().page
+    page.goto("/manual/")
+    page.get_by_role("searchbox").fill(words)
+    page.keyboard.press("Enter")
+    results = page.locator("#mkdocs-search-results article:nth-child(-n+5)")
+    results.first.wait_for()
+    assert section in results.get_by_role("link").all_inner_texts()
+    results.get_by_role("link", name=section, exact=True).first.click()
+    expect(page.locator(":target")).to_have_text(section)

@@ -87,7 +87,8 @@ def test_start_refused(reader, n1, client, vm):
     assert "100.conf:" in reader.refusal(reader.block("Start refused")[0])
     n1.path(CONFIG).write_text(original)
 
-    doctor, failed_tasks, task_log = reader.block("Troubleshooting")
+    health, doctor, failed_tasks, task_log = reader.block("Troubleshooting")
+    assert reader.attempt(health).stdout
     assert "quorum" in reader.attempt(doctor).stdout
     reader.values["UPID"] = first(r"UPID:\S+", reader.run(failed_tasks))
     assert "ERROR" in reader.attempt(task_log).stdout

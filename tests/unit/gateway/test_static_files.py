@@ -17,7 +17,7 @@ def test_other_paths_select_no_file(path):
     assert static_files.file_name(path, "") == ""
 
 
-@pytest.mark.parametrize("path", ["/manual/../index.html", "/manual/a/../../x.html", "/manual/", "/manual/a.js"])
+@pytest.mark.parametrize("path", ["/manual/../index.html", "/manual/a/../../x.html", "/manual/..html", "/manual/a.py"])
 def test_only_pages_of_the_manual_are_selected(path):
     assert static_files.file_name(path, "") == ""
     assert static_files.file_name("/manual/operating/ha.html", "") == "manual/operating/ha.html"
