@@ -65,6 +65,20 @@ def test_files_and_functions_are_short_enough_to_read() -> None:
     ] == []
 
 
+def test_parallel_assignments_do_not_spread() -> None:
+    """Write one assignment per line, except in a swap. Lower these limits as old code is cleaned."""
+    counts = [
+        sum(
+            isinstance(node, ast.Assign)
+            and isinstance(node.targets[0], ast.Tuple)
+            and isinstance(node.value, ast.Tuple)
+            for node in ast.walk(tree(path))
+        )
+        for path in SOURCES
+    ]
+    assert max(counts) <= 7 and sum(counts) <= 1194
+
+
 def test_every_package_describes_its_scope() -> None:
     assert [name(path) for path in PACKAGES if len((ast.get_docstring(tree(path)) or "").split()) < 15] == []
 

@@ -62,7 +62,8 @@ from .volumes import STANDARD_EXCLUDES, disk_address, id_map_of, size_at, tar_cr
 from .worker import Address
 
 RELEASE_GUEST = "backup-release-guest"
-LOCK, SNAPSHOT = "backup", "vzdump"
+LOCK = "backup"
+SNAPSHOT = "vzdump"
 # This file in the workspace means that the guest must run again. During the shutdown it holds the timeout.
 _RESTART = "restart"
 # Stores the pipeline `source` as an archive.
@@ -107,8 +108,11 @@ class GuestBackup:
         return None
 
     async def _write(self, volid: Volid, notes: str) -> None:
-        host, handle, vmid = self.host, self.space.handle, self.file.vmid
-        target, timeout_s = self.storages.driver(self.options["storage"]), 60 * self.options.number("lockwait") + 1
+        host = self.host
+        handle = self.space.handle
+        vmid = self.file.vmid
+        target = self.storages.driver(self.options["storage"])
+        timeout_s = 60 * self.options.number("lockwait") + 1
         if isinstance(target, ResticStorage) and self.options.flag("incremental"):
             self._tree = NewTree(target, self.space, volid, self.options, notes)
         store = partial(archives.store, self.storages, self.space, volid, options=self.options, notes=notes)
@@ -182,7 +186,8 @@ class GuestBackup:
         return True
 
     async def _shut_down(self) -> None:
-        host, handle = self.host, self.space.handle
+        host = self.host
+        handle = self.space.handle
         if (await host.observe(self.file)).state is RunState.paused:
             raise Refused(f"guest {self.file.vmid} is paused and cannot shut down", remedy="use mode snapshot")
         await run_hook(host, handle, self.file, "pre-stop")
@@ -203,7 +208,8 @@ class GuestBackup:
         return archived_files(self.file, (await load(self.host.store, firewall_path(self.file.vmid)))[0], formats)
 
     async def _capture_vm(self, is_running: bool) -> dict[str, Address]:
-        host, handle = self.host, self.space.handle
+        host = self.host
+        handle = self.space.handle
         if not is_running:
             addresses = {disk.key: await self._open(disk) for disk in self._disks}
         else:
@@ -260,16 +266,20 @@ class GuestBackup:
         await self.hook("post-restart")
 
     async def _open(self, disk: Disk) -> Address:
-        volume, enter = resolve_disk(disk, self.file.kind, self.storages), self._stack.enter_async_context
+        volume = resolve_disk(disk, self.file.kind, self.storages)
+        enter = self._stack.enter_async_context
         source = await enter(self.storages.opened(disk.volid)) if disk.volid else volume.source
         return await enter(disk_address(self.space, disk.key, source, volume.format, is_writable=False))
 
     async def _export(self) -> dict[str, Address]:
         """Export the running VM's disks as of now, and copy its firmware state."""
-        server, addresses, scratch = server_socket(self.file.vmid), dict[str, Address](), {}
+        server = server_socket(self.file.vmid)
+        addresses = dict[str, Address]()
+        scratch = {}
         for disk in self._disks:
             if disk.key in FIRMWARE_KEYS:
-                volume, copy = resolve_disk(disk, self.file.kind, self.storages), self.space.private / disk.key
+                volume = resolve_disk(disk, self.file.kind, self.storages)
+                copy = self.space.private / disk.key
                 convert = ["cp"] if volume.format == "raw" else ["qemu-img", "convert", "-U", "-f", volume.format]
                 await run_long([*convert, volume.path, copy])
                 addresses[disk.key] = {"path": str(copy)}
@@ -289,7 +299,8 @@ class GuestBackup:
 
     async def _plan_copies(self) -> dict[str, LiveCopy]:
         """Return, by key, the copies that shorten the pause for volumes without quick snapshots."""
-        copies, free_bytes = {}, self.space.free_bytes()
+        copies = {}
+        free_bytes = self.space.free_bytes()
         for disk in self._disks:
             if await has_quick_snapshots(self.storages, volid := Volid(disk.volume)):
                 continue
@@ -301,7 +312,8 @@ class GuestBackup:
             if (needed_bytes := await copy.needed_bytes()) > free_bytes:
                 self.space.handle.log(f"{self.space.path.parent} is too small for a copy of {volid}; see 'tmpdir'")
             else:
-                copies[disk.key], free_bytes = copy, free_bytes - needed_bytes
+                copies[disk.key] = copy
+                free_bytes = free_bytes - needed_bytes
         return copies
 
     async def _capture_container(self, is_running: bool, copies: Mapping[str, LiveCopy]) -> list[Volume]:

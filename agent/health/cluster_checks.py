@@ -65,7 +65,8 @@ class BackupCheck(Check):
         super().reset()
 
     async def run(self, previous: Sequence[Finding]) -> Result:
-        changed, self._changed_paths = self._changed_paths, set()
+        changed = self._changed_paths
+        self._changed_paths = set()
         last = self._last
         if last is None or time.time() >= last[1] or await self._has_new_or_lost_guest(changed):
             # A change during the evaluation clears this again.
@@ -85,13 +86,17 @@ class BackupCheck(Check):
         parsed = {section.id: parse_job(section) for section in (await load_jobs(self._host))[0]}
         enabled = {id_: one for id_, one in parsed.items() if not isinstance(one, Problem) and one.flag("enabled")}
         if not enabled:
-            self._guest_paths, self._histories, self._selected_s = None, {}, {}
+            self._guest_paths = None
+            self._histories = {}
+            self._selected_s = {}
             return Result([]), math.inf
         files = await self._host.inventory.all()
         self._guest_paths = {file.path for file in files}
-        histories, now_s = await self._load_histories(), time.time()
+        histories = await self._load_histories()
+        now_s = time.time()
         overdue = {int(one.key) for one in previous if one.kind == "backup-overdue"}
-        jobs, guests = [], dict[int, backup_rules.Guest]()
+        jobs = []
+        guests = dict[int, backup_rules.Guest]()
         for id_, options in enabled.items():
             selected = []
             with suppress(NotFound):  # an unknown pool fails the job's runs
@@ -103,7 +108,8 @@ class BackupCheck(Check):
                 since_s = self._selected_s.get(file.vmid, 0.0 if file.vmid in overdue else now_s)
                 history = histories.get(f"{GUESTS}/{file.vmid}.json", History())
                 guests[file.vmid] = backup_rules.Guest(file.kind, history, since_s)
-            schedule, history = parse_schedule(options["schedule"]), histories.get(path_of(JOBS, id_), History())
+            schedule = parse_schedule(options["schedule"])
+            history = histories.get(path_of(JOBS, id_), History())
             jobs.append(backup_rules.Job(id_, schedule, [file.vmid for file in selected], history))
         self._selected_s = {vmid: guest.selected_s for vmid, guest in guests.items()}
         findings, next_s = backup_rules.assess(jobs, guests, now_s)
@@ -111,7 +117,8 @@ class BackupCheck(Check):
         return Result(findings, figures=backup_rules.figures(guests, total)), next_s + 1
 
     async def _load_histories(self) -> dict[str, History]:
-        known, self._histories = self._histories, {}
+        known = self._histories
+        self._histories = {}
         for directory in (JOBS, GUESTS):
             with suppress(NotFound):
                 for entry in await self._host.store.list(directory, with_content=True):
@@ -186,7 +193,8 @@ class HaCheck(Check):
             answer = await self._context.store.list_status(prefix=obstacles.STATUS_KEY, with_values=True)
             reports = {node.node: value.value for node in answer.nodes for value in node.values}
             if reports != self._reports:
-                self._reports, self._reports_changed_s = reports, time.monotonic()
+                self._reports = reports
+                self._reports_changed_s = time.monotonic()
             # The snapshot reader may use older reports for REFRESH_S.
             self._is_stale |= time.monotonic() - self._reports_changed_s < REFRESH_S + self.SAMPLE_S
         if self._is_stale:
@@ -267,8 +275,10 @@ class ConfigCheck(Check):
         super().reset()
 
     async def run(self, previous: Sequence[Finding]) -> Result:
-        changed, self._changed = self._changed, set()
-        needs_listing, self._needs_listing = self._needs_listing, False
+        changed = self._changed
+        self._changed = set()
+        needs_listing = self._needs_listing
+        self._needs_listing = False
         try:
             contents = await (self._read_listed() if needs_listing else self._read(changed))
             if CLUSTER.path in contents:

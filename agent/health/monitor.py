@@ -59,7 +59,9 @@ class _Saved(msgspec.Struct):
 
 class HealthMonitor:
     def __init__(self, context: AgentContext, membership: Membership, hub: EventHub) -> None:
-        self._context, self._membership, self._hub = context, membership, hub
+        self._context = context
+        self._membership = membership
+        self._hub = hub
         self._path = context.paths.tasks.with_name("health.json")
         self.node_checks: list[Check] = []
         self.cluster_checks: list[Check] = []
@@ -70,7 +72,9 @@ class HealthMonitor:
 
     def _begin(self, saved: _Saved) -> None:
         self._saved = saved
-        self._own, self._cluster, self._ledger = saved.own, saved.cluster, saved.ledger
+        self._own = saved.own
+        self._cluster = saved.cluster
+        self._ledger = saved.ledger
         # The latest results by check, before they are stamped and shortened.
         self._node_results: dict[str, Result] = {}
         self._cluster_results: dict[str, Result] = {}
@@ -83,7 +87,8 @@ class HealthMonitor:
         self._inputs: object = None
         self._ready_at_s = self._isolated_at_s = math.inf
         self._is_store_down = False
-        self._notifier, self._quorum_notifier = Notifier(), QuorumNotifier()
+        self._notifier = Notifier()
+        self._quorum_notifier = QuorumNotifier()
         self._omitted_kinds: Collection[str] = ()
         self.coordinator = ""
         self.problems: Mapping[str, Finding] = {}
@@ -124,7 +129,8 @@ class HealthMonitor:
         return acknowledgements.pruned(stored, self.problems, is_complete=is_complete)
 
     def _take(self, results: dict[str, Result], check: str, result: Result) -> None:
-        before, results[check] = results.get(check), result
+        before = results.get(check)
+        results[check] = result
         if before is None or (before.findings, before.figures) != (result.findings, result.figures):
             self._wake.set()
 
@@ -137,7 +143,8 @@ class HealthMonitor:
             for check in self.node_checks:
                 previous = partial(self._previous, check, is_own=True)
                 tasks.append(group.create_task(repeat(check, previous, partial(self.deliver, check.name))))
-            coordinating, tick_s = None, time.monotonic() + TICK_S
+            coordinating = None
+            tick_s = time.monotonic() + TICK_S
             while (identity := self._context.identity()) is not None and (identity.uid, identity.name) == (uid, name):
                 if is_tick := time.monotonic() >= tick_s:
                     tick_s = time.monotonic() + TICK_S
@@ -166,7 +173,8 @@ class HealthMonitor:
         return results[check.name].findings if check.name in results else report.findings.get(check.name, ())
 
     def _standing(self) -> Standing:
-        view, at_s = self._membership.view, time.monotonic()
+        view = self._membership.view
+        at_s = time.monotonic()
         if not view.is_quorate:
             self._isolated_at_s = min(self._isolated_at_s, at_s + ISOLATED_AFTER_S)
             if at_s >= self._isolated_at_s:
@@ -185,8 +193,11 @@ class HealthMonitor:
         """Choose the coordinator and merge the reports."""
         if (identity := self._context.identity()) is None:
             return
-        view, here, now_s = self._membership.view, identity.name, round(time.time(), 3)
-        inputs, self._inputs = self._inputs, self._member_inputs()
+        view = self._membership.view
+        here = identity.name
+        now_s = round(time.time(), 3)
+        inputs = self._inputs
+        self._inputs = self._member_inputs()
         known = {one.id: one for report in (self._own, self._cluster) for one in report} | dict(self.problems)
         own = _report(self._own, self.node_checks, self._node_results, known, now_s)
         own = replace(own, standing=self._standing(), is_coordinator=self.coordinator == here)
@@ -199,7 +210,9 @@ class HealthMonitor:
         candidates = others | ({here: own} if here not in self._silent or not others else {})
         coordinator = reports.elect(candidates, {member.name for member in view.members if member.is_witness})
         if coordinator != self.coordinator:
-            self.coordinator, self._cluster_results, self._notifier = coordinator, {}, Notifier()
+            self.coordinator = coordinator
+            self._cluster_results = {}
+            self._notifier = Notifier()
         self._own = replace(own, is_coordinator=coordinator == here)
         if self._is_store_down:
             members = [node_rules.store_down(here)]
@@ -213,9 +226,11 @@ class HealthMonitor:
         elif isinstance(published := self._values[CLUSTER_KEY].get(coordinator), Report):
             self._cluster = published
         # Each node judges the membership itself, but with the coordinator's times, to which acknowledgements refer.
-        known |= {one.id: one for one in self._cluster.findings.get(_MEMBERS, ())}
+        known |= {finding.id: finding for finding in self._cluster.findings.get(_MEMBERS, ())}
         stamped = (
-            [stamp(one, known.get(one.id), now_s) for one in members] if view.is_active or self._is_store_down else []
+            [stamp(member, known.get(member.id), now_s) for member in members]
+            if view.is_active or self._is_store_down
+            else []
         )
         shared = [one for name, found in self._cluster.findings.items() if name != _MEMBERS for one in found]
         by_node = [report for _, report in sorted({**others, here: self._own}.items())]
@@ -262,12 +277,18 @@ class HealthMonitor:
         if (self.figures, self.omitted, self.unchecked) != (self._cluster.figures, omitted, unchecked):
             events.append(ClusterEvent(Kind.health, "changed", "summary", details={"kind": "", "object": CLUSTER}))
         if events:
-            self.problems, self.acknowledged, self.figures = problems, acknowledged, self._cluster.figures
-            self.omitted, self.unchecked, self.revision = omitted, unchecked, self.revision + 1
+            self.problems = problems
+            self.acknowledged = acknowledged
+            self.figures = self._cluster.figures
+            self.omitted = omitted
+            self.unchecked = unchecked
+            self.revision = self.revision + 1
             self._hub.publish(events, now_s=time.time())
 
     def _due_notifications(self, here: str) -> list[Notification]:
-        at_s, is_quorate, about_quorum = time.monotonic(), self._membership.view.is_quorate, []
+        at_s = time.monotonic()
+        is_quorate = self._membership.view.is_quorate
+        about_quorum = []
         lost = self.problems.get("no-quorum") if self.coordinator == here else None
         if lost or is_quorate:
             about_quorum = self._quorum_notifier.due(lost, here=here, at_s=at_s, now_s=time.time())
@@ -303,7 +324,8 @@ class HealthMonitor:
             log.debug("cannot publish the health report: %s", error)
         saved = _Saved(uid=self._saved.uid, own=Report(self._own.findings), cluster=self._cluster, ledger=self._ledger)
         if values or saved.cluster is not self._saved.cluster or saved.ledger is not self._saved.ledger:
-            before, self._saved = self._saved, saved
+            before = self._saved
+            self._saved = saved
             if _lasting(saved) != _lasting(before):
                 try:
                     await asyncio.to_thread(write_atomically, self._path, msgspec.json.encode(saved), mode=0o600)
@@ -321,10 +343,12 @@ class HealthMonitor:
     async def _read_heartbeats(self) -> None:
         """Find the online nodes whose load record no longer changes. Older releases publish it too."""
         with suppress(KvorumError):
-            answer, at_s = await self._context.store.list_status(prefix=NODE_PREFIX), time.monotonic()
+            answer = await self._context.store.list_status(prefix=NODE_PREFIX)
+            at_s = time.monotonic()
             versions = {node.node: value.version for node in answer.nodes for value in node.values}
-            view, before = self._membership.view, self._heartbeats
-            current = {one.name: versions.get(one.name, 0) for one in view.members if view.is_online(one)}
+            view = self._membership.view
+            before = self._heartbeats
+            current = {member.name: versions.get(member.name, 0) for member in view.members if view.is_online(member)}
             self._heartbeats = {
                 name: before[name] if name in before and before[name][0] == version else (version, at_s)
                 for name, version in current.items()
@@ -350,11 +374,13 @@ class HealthMonitor:
                         case "reset":
                             self._forget_reports()
                         case "current":
-                            self._is_store_down, self._ready_at_s = False, time.monotonic() + SETTLE_S
+                            self._is_store_down = False
+                            self._ready_at_s = time.monotonic() + SETTLE_S
                     self._wake.set()
             except KvorumError as error:
                 log.debug("health: the watch of the reports ended: %s", error)
-            self._is_store_down, self._ready_at_s = True, math.inf
+            self._is_store_down = True
+            self._ready_at_s = math.inf
             await asyncio.sleep(RETRY_S)
 
     def _forget_reports(self) -> None:
@@ -370,15 +396,18 @@ class HealthMonitor:
         place = self._hub.place
         while True:
             await self._hub.wait(place, timeout_s=3600)
-            found, place = self._hub.after(place), self._hub.place
-            events = [one.what for one in found or () if one.what.kind is not Kind.health]
+            found = self._hub.after(place)
+            place = self._hub.place
+            events = [finding.what for finding in found or () if finding.what.kind is not Kind.health]
             for check in self.node_checks:
                 if found is None:
                     check.reset()
                 for event in events:
                     if event.node in ("", here) or event.details.get("from") == here:
                         check.on_event(event)
-            if found is None or any(acknowledgements.PATH in (one.subject, one.details.get("from")) for one in events):
+            if found is None or any(
+                acknowledgements.PATH in (event.subject, event.details.get("from")) for event in events
+            ):
                 with suppress(KvorumError):
                     await self._read_acknowledgements()
 
@@ -400,7 +429,8 @@ class HealthMonitor:
                                 check.reset()
                             for path in paths:
                                 check.on_path(path)
-                        is_first, is_started = False, True
+                        is_first = False
+                        is_started = True
                 except KvorumError as error:
                     log.debug("health: the watch of the store ended: %s", error)
                 await asyncio.sleep(RETRY_S)
@@ -416,7 +446,7 @@ def _report(
     names = [check.name for check in checks]
     findings = {name: before.findings.get(name, ()) for name in names}
     for name, result in results.items():
-        findings[name] = tuple(stamp(one, known.get(one.id), now_s) for one in result.findings)
+        findings[name] = tuple(stamp(finding, known.get(finding.id), now_s) for finding in result.findings)
     figures = {
         key: value for key, value in before.figures.items() if key.partition("_")[0] in set(names) - results.keys()
     }

@@ -15,12 +15,32 @@ from pathlib import Path
 from typing import NamedTuple
 
 # From linux/netlink.h and linux/netfilter/nfnetlink*.h.
-_NETLINK_NETFILTER, _NFTABLES_GROUP, _GET_GENERATION = 12, 7, 0xA10
-_NEW, _GET, _DELETE = 0x100, 0x101, 0x102
-_ERROR, _DONE = 2, 3
-_REQUEST, _ACK, _DUMP, _CREATE_EXCLUSIVE, _NESTED = 0x1, 0x4, 0x300, 0x600, 0x8000
-_ORIGINAL, _REPLY, _STATUS, _PROTOCOL_INFO, _TIMEOUT, _MARK, _ID, _ZONE, _MARK_MASK = 1, 2, 3, 4, 7, 8, 12, 18, 21
-_SEEN_REPLY, _ASSURED, _CONFIRMED, _TRANSLATED = 0x2, 0x4, 0x8, 0x30
+_NETLINK_NETFILTER = 12
+_NFTABLES_GROUP = 7
+_GET_GENERATION = 0xA10
+_NEW = 0x100
+_GET = 0x101
+_DELETE = 0x102
+_ERROR = 2
+_DONE = 3
+_REQUEST = 0x1
+_ACK = 0x4
+_DUMP = 0x300
+_CREATE_EXCLUSIVE = 0x600
+_NESTED = 0x8000
+_ORIGINAL = 1
+_REPLY = 2
+_STATUS = 3
+_PROTOCOL_INFO = 4
+_TIMEOUT = 7
+_MARK = 8
+_ID = 12
+_ZONE = 18
+_MARK_MASK = 21
+_SEEN_REPLY = 0x2
+_ASSURED = 0x4
+_CONFIRMED = 0x8
+_TRANSLATED = 0x30
 # SACK_PERM and BE_LIBERAL, with their mask. Another node's sequence numbers and window scale are not known.
 _UNCHECKED_WINDOW = bytes([0xA, 0xA])
 _HEADER = struct.Struct("=IHHII")
@@ -54,7 +74,8 @@ def _nested(kind: int, *parts: bytes) -> bytes:
 
 
 def _attributes(data: bytes) -> dict[int, bytes]:
-    found, offset = {}, 0
+    found = {}
+    offset = 0
     while offset < len(data):
         length, kind = struct.unpack_from("=HH", data, offset)
         found[kind & 0x3FFF] = data[offset + 4 : offset + length]
@@ -68,7 +89,8 @@ def _request(link: socket.socket, kind: int, body: bytes = b"", family: int = 0,
         _HEADER.pack(_HEADER.size + 4 + len(body), kind, _REQUEST | flags, 0, 0) + bytes([family, 0, 0, 0]) + body
     )
     while True:
-        data, offset = link.recv(_BUFFER_BYTES), 0
+        data = link.recv(_BUFFER_BYTES)
+        offset = 0
         while offset < len(data):
             length, response, *_ = _HEADER.unpack_from(data, offset)
             if response in (_ERROR, _DONE):
@@ -104,7 +126,8 @@ def list_connections(mark: int) -> list[Connection]:
     """Return the connections with a mark, except those that this node translates, which no other node can continue."""
     found = []
     for _, entry in _entries(mark, 0xFFFFFFFF):
-        transport, status = _attributes(_attributes(entry[_ORIGINAL])[2]), int.from_bytes(entry[_STATUS])
+        transport = _attributes(_attributes(entry[_ORIGINAL])[2])
+        status = int.from_bytes(entry[_STATUS])
         protocol = transport[1][0]
         if protocol in (socket.IPPROTO_TCP, socket.IPPROTO_UDP) and not status & _TRANSLATED and _ZONE not in entry:
             source, dest = _addresses(entry)
@@ -139,7 +162,8 @@ def add_connections(mark: int, connections: Iterable[Connection]) -> None:
 
 def remove_connections(marks: Collection[int], *, keep: Collection[bytes] = ()) -> None:
     """Stop tracking the connections with these marks, except those from or to an address in `keep`."""
-    first, mask = min(marks), 0xFFFFFFFF
+    first = min(marks)
+    mask = 0xFFFFFFFF
     for mark in marks:
         mask &= ~(mark ^ first)
     doomed = [

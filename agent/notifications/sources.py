@@ -22,7 +22,8 @@ _FAILED = ("failed", "interrupted")
 _LOST = ("fence", "recovery")
 _STARTING = ("request_start", "started")
 # Warn at the first fraction of a limit, and re-arm when usage falls below the second.
-_NEAR, _FAR = 0.8, 0.75
+_NEAR = 0.8
+_FAR = 0.75
 DAY_S = 86_400
 _DAYS_LEFT = (1, 3, 7, 14)
 
@@ -111,7 +112,8 @@ class AlertState:
     ) -> list[Notification]:
         """Return a notification for each cluster link that failed or came back. Offline nodes are left to `members`."""
         self._lost_links &= states.keys()
-        before, self._link_since = self._link_since, {}
+        before = self._link_since
+        self._link_since = {}
         changed: dict[tuple[int, bool], list[str]] = {}
         for key, is_up in sorted(states.items()):
             if not online[key[1]]:
@@ -133,7 +135,8 @@ class AlertState:
     def store(self, shares: Mapping[str, float], here: LocalNode, *, now_s: float) -> list[Notification]:
         """Return warnings for store limits that are nearly reached. `shares` holds the used fraction of each."""
         near = {name for name, share in shares.items() if share >= (_FAR if name in self._warned else _NEAR)}
-        new, self._warned = sorted(near - self._warned), near
+        new = sorted(near - self._warned)
+        self._warned = near
         text = "Writes fail once the limit is reached. See 'kvorum store usage' and 'kvorum store limits'."
         found = [
             _notification(
@@ -188,20 +191,25 @@ def _of_task(published: PublishedEvent) -> Notification:
 
 def _of_ha(published: PublishedEvent, here: LocalNode) -> Notification | None:
     event = published.what
-    state, before = event.details.get("state", ""), event.details.get("before", "")
+    state = event.details.get("state", "")
+    before = event.details.get("before", "")
     cause = event.details.get("cause", "")
     is_guest = ":" in event.subject
     if state == "fence" and not is_guest:
-        title, severity = f"Node {event.subject} is fenced", "error"
+        title = f"Node {event.subject} is fenced"
+        severity = "error"
         text = "HA will start its guests on other nodes once it is certain that they have stopped."
     elif is_guest and state in _LOST and before not in _LOST:
-        title, severity = f"{event.subject} has lost its node {event.node} and will start elsewhere", "warning"
+        title = f"{event.subject} has lost its node {event.node} and will start elsewhere"
+        severity = "warning"
         text = cause or "See 'kvorum ha explain'."
     elif is_guest and before in _LOST and state in _STARTING:
-        title, severity = f"{event.subject} is recovered to {event.node}", "notice"
+        title = f"{event.subject} is recovered to {event.node}"
+        severity = "notice"
         text = cause or "HA is starting the guest on that node."
     elif state == "error" and is_guest:
-        title, severity = f"HA has given up on {event.subject}", "error"
+        title = f"HA has given up on {event.subject}"
+        severity = "error"
         text = f"{cause}\nSee 'kvorum ha explain {event.subject}'."
     else:
         return None

@@ -88,7 +88,8 @@ class Scheduler:
         await asyncio.gather(*work, return_exceptions=True)
 
     async def tick(self, now_s: float) -> None:
-        context, host = self.context, self.context.host
+        context = self.context
+        host = self.context.host
         config = await load_config(host)
         if not len(config) and not context.jobs.states and not context.replicas.states:
             return
@@ -151,7 +152,8 @@ class Scheduler:
 
     async def _forget(self, config: SectionConfig, own: Mapping[Vmid, GuestFile]) -> None:
         """Drop the state of jobs that run elsewhere, and of replicas that have become the guest or lost their job."""
-        context, node = self.context, self.context.host.node()
+        context = self.context
+        node = self.context.host.node()
         jobs = load_jobs(config)
         for job_id in [one for one in context.jobs.states if one not in self.running]:
             if job_id not in jobs or guest_of(job_id) not in own:
@@ -216,11 +218,14 @@ class Scheduler:
 
         A migration, which holds the guest's queue slot, passes its arguments for `Run`.
         """
-        host, state, began = self.context.host, self.state_of(job, file), time.monotonic()
+        host = self.context.host
+        state = self.state_of(job, file)
+        began = time.monotonic()
         handle = JobHandle(self.context.jobs, job.id, state, task)
         arguments: dict[str, Any] = {"bytes_per_s": int(job.rate * 1e6), **(migration or {})}
         run = Run(context=self.context, handle=handle, job=job, **arguments)
-        state.log, self.context.jobs.states[job.id] = [], state
+        state.log = []
+        self.context.jobs.states[job.id] = state
         self.running.add(job.id)
         try:
             if migration is None:
@@ -230,8 +235,10 @@ class Scheduler:
             else:
                 await run.take_snapshot(file)
             await run.send()
-            state.last_sync_s, state.sent_bytes = time_of(run.snapshot), run.sent_bytes
-            state.last_try_s, state.duration_s = state.last_sync_s, time.monotonic() - began
+            state.last_sync_s = time_of(run.snapshot)
+            state.sent_bytes = run.sent_bytes
+            state.last_try_s = state.last_sync_s
+            state.duration_s = time.monotonic() - began
             handle.log(f"replica on {job.target} is complete: sent {run.sent_bytes} bytes in {state.duration_s:.1f} s")
             await self._record_success(job, state)
             if not run.migration_id:
@@ -257,11 +264,14 @@ class Scheduler:
         if state.notified_s:
             text = f"Guest {job.vmid} was replicated to {job.target} after {state.failures} failed attempt(s)."
             await self._notify("notice", job.id, f"Replication job {job.id} works again", text)
-        state.failures, state.error, state.notified_s = 0, "", 0.0
+        state.failures = 0
+        state.error = ""
+        state.notified_s = 0.0
 
     async def _record_failure(self, job_id: str, state: JobState, error: str, *, is_reported: bool = False) -> None:
         """Count a failure and notify about the first one. A failed task `is_reported` by its own notification."""
-        state.failures, state.error = state.failures + 1, error
+        state.failures = state.failures + 1
+        state.error = error
         if not is_reported and not 0 <= time.time() - state.notified_s < REMIND_S:
             state.notified_s = time.time()
             last = f"The last successful run was at {_local(state.last_sync_s)}.\n" if state.last_sync_s else ""

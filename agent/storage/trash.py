@@ -42,9 +42,11 @@ log = logging.getLogger(__name__)
 # How long a node that has crashed keeps the others away from an entry.
 CLAIM_S = 900
 # A purge renews its claim, and stops well before an unrenewed one expires.
-_RENEW_S, _HOLD_S = 60.0, 600.0
+_RENEW_S = 60.0
+_HOLD_S = 600.0
 # ZFS, BTRFS and Ceph release space some time after a deletion.
-_RELEASE_TRIES, _RELEASE_WAIT_S = 10, 2.0
+_RELEASE_TRIES = 10
+_RELEASE_WAIT_S = 2.0
 
 
 class Volumes(Protocol):
@@ -69,7 +71,9 @@ class Trash:
     """The trash of the storages that one node can use."""
 
     def __init__(self, storages: Volumes, records: TrashRecords, node: str) -> None:
-        self._storages, self.records, self.node = storages, records, node
+        self._storages = storages
+        self.records = records
+        self.node = node
 
     async def holder_of(self, volid: Volid) -> str:
         """Return the entry from which a volume can be recovered, or an empty string."""
@@ -78,7 +82,8 @@ class Trash:
 
     async def put(self, volid: Volid, guest: DeletedGuest | None) -> None:
         """Move a volume that nothing uses to the trash. The volumes of one deleted guest share an entry."""
-        info, now_s = await self._storages.describe(volid), int(time.time())
+        info = await self._storages.describe(volid)
+        now_s = int(time.time())
         assert info.vmid is not None
         # A deletion that is repeated after an interruption continues its entry.
         id_ = (
@@ -123,7 +128,8 @@ class Trash:
             if one.volid == volid and not await self._storages.exists(one.stored_as):
                 return one.stored_as
         numbers = [int(re.findall(r"-([0-9]+)", one.stored_as)[-1]) for one in entry.volumes]
-        driver, image_format = self._storages.require_renamable(volid), self._storages.format(volid)
+        driver = self._storages.require_renamable(volid)
+        image_format = self._storages.format(volid)
         label = f"trash-{entry.id}-{max(numbers, default=-1) + 1}"
         return driver.volid(driver.volume_name(entry.vmid, label, ImageFormat(image_format)))
 
@@ -136,7 +142,9 @@ class Trash:
 
     async def _move(self, old: Volid, new: Volid) -> None:
         """Rename a volume with its snapshots. Can be repeated, or reversed, after an interruption."""
-        driver, name, new_name = self._storages.require_renamable(old), parse_volid(old)[1], parse_volid(new)[1]
+        driver = self._storages.require_renamable(old)
+        name = parse_volid(old)[1]
+        new_name = parse_volid(new)[1]
         if self._storages.is_base(old) or self._storages.is_base(new):
             for entry, clone in await self._clones_of(old):
                 await self.records.change(entry.id, partial(_rebased, clone, without_base(new)))
@@ -227,7 +235,8 @@ class Trash:
     async def _renew(self, id_: str, limit: asyncio.Timeout) -> None:
         while True:
             await asyncio.sleep(_RENEW_S)
-            until_s, deadline_s = int(time.time()) + CLAIM_S, asyncio.get_running_loop().time() + _HOLD_S
+            until_s = int(time.time()) + CLAIM_S
+            deadline_s = asyncio.get_running_loop().time() + _HOLD_S
             with suppress(KvorumError):
                 await self.records.change(id_, partial(replace, busy_until_s=until_s))
                 if not limit.expired():
@@ -261,7 +270,8 @@ class Trash:
             await step()
             return
         except QuotaExceeded:
-            now_s, items = time.time(), items_on(await self.records.all(), self.node, storage)
+            now_s = time.time()
+            items = items_on(await self.records.all(), self.node, storage)
             missing = size_bytes - (await self._storages.status(storage)).free_bytes if items else 0
             chosen = select_for_purge(items, now_s, missing)
             if not 0 < missing <= sum(volume.used_bytes for _, volume in chosen):

@@ -223,8 +223,8 @@ class StepRun:
 
     async def _start_stopped(self, *, in_maintenance: bool) -> None:
         """Start each guest that was shut down as soon as it is not locked."""
-        left = [one for one in await self.node.placements(self._own.stopped) if one.vmid not in self._started]
-        if ready := [one.vmid for one in left if not one.lock]:
+        left = [guest for guest in await self.node.placements(self._own.stopped) if guest.vmid not in self._started]
+        if ready := [guest.vmid for guest in left if not guest.lock]:
             self._tasks += await self.node.start(ready, in_maintenance=in_maintenance)
             self._started.update(ready)
             raise Waiting(f"starting {guest_list(ready)}")
@@ -234,23 +234,23 @@ class StepRun:
 
     async def _move_back(self, *, in_maintenance: bool) -> list[int]:
         """Return the guests that stay on other nodes, once the rest are back."""
-        away = [one for one in await self.node.placements(self._own.moved) if one.node != self._own.name]
+        away = [guest for guest in await self.node.placements(self._own.moved) if guest.node != self._own.name]
         if in_maintenance:
-            return [one.vmid for one in away]
-        if any(one.lock == "migrate" for one in away):
+            return [guest.vmid for guest in away]
+        if any(guest.lock == "migrate" for guest in away):
             self._since.pop("failback", None)
             raise Waiting("moving guests back", limit_s=math.inf)
-        if ready := [one for one in away if not one.is_ha and not one.lock]:
-            vmids = [one.vmid for one in ready if one.node == ready[0].node]
+        if ready := [guest for guest in away if not guest.is_ha and not guest.lock]:
+            vmids = [guest.vmid for guest in ready if guest.node == ready[0].node]
             self._tasks.append(await self.node.migrate(ready[0].node, vmids, self.plan.options))
             raise Waiting("moving guests back")
-        if locked := [one for one in away if one.lock and (one.fails_back or not one.is_ha)]:
+        if locked := [guest for guest in away if guest.lock and (guest.fails_back or not guest.is_ha)]:
             raise Waiting(f"guest {locked[0].vmid} is locked ({locked[0].lock})")
-        if failed := [one for one in away if one.fails_back and one.move_error]:
+        if failed := [guest for guest in away if guest.fails_back and guest.move_error]:
             raise TaskFailed(f"HA could not move guest {failed[0].vmid} back, and keeps trying: {failed[0].move_error}")
-        if any(one.fails_back for one in away) and self._elapsed_s("failback") < FAILBACK_S:
+        if any(guest.fails_back for guest in away) and self._elapsed_s("failback") < FAILBACK_S:
             raise Waiting("moving guests back", limit_s=math.inf)
-        return [one.vmid for one in away]
+        return [guest.vmid for guest in away]
 
     async def _await_tasks(self, moving: Sequence[int], only: re.Pattern[str] | None = None) -> None:
         """Wait for this step's tasks and then for the node's others. A migration in progress has no time limit."""
@@ -263,7 +263,7 @@ class StepRun:
                     raise TaskFailed(error)
             self._require_idle(only)
         except Waiting as waiting:
-            if any(one.lock == "migrate" for one in await self.node.placements(moving)):
+            if any(guest.lock == "migrate" for guest in await self.node.placements(moving)):
                 waiting.limit_s = math.inf
             raise
 

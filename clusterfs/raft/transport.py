@@ -289,7 +289,8 @@ class TlsTransport(RaftTransport):
 
     def _take_links(self) -> None:
         """Listen on this node's address on each link, and close what belonged to a previous address."""
-        before, after = self._cluster_links, self._wanted_links
+        before = self._cluster_links
+        after = self._wanted_links
         for number in [number for number, address in before.own.items() if after.own.get(number) != address]:
             if (listener := self._listeners.pop(number, None)) is not None:
                 self._epoll.unregister(listener.fileno())
@@ -307,20 +308,23 @@ class TlsTransport(RaftTransport):
             self._epoll.register(self._listeners[number].fileno(), READ)
 
     def _take_peers(self) -> None:
-        wanted, links = self._wanted_peers, self._cluster_links
+        wanted = self._wanted_peers
+        links = self._cluster_links
         for uid in [uid for uid in self._peers if uid not in wanted]:
             for route in self._peers[uid].routes.values():
                 self._close_route(route)
             del self._peers[uid]
         for uid, addresses in wanted.items():
-            peer, known = self._peers.setdefault(uid, Peer()), links.peers.get(uid, {})
+            peer = self._peers.setdefault(uid, Peer())
+            known = links.peers.get(uid, {})
             peer.routes.setdefault(0, Route()).addresses = tuple(addresses)
             for number in peer.routes.keys() - {0, *links.own}:
                 del peer.routes[number]
             for number in links.own:
                 # A route without an address still accepts connections, since this node's log may be behind.
                 route = peer.routes.setdefault(number, Route())
-                before, route.addresses = route.addresses, (known[number],) if number in known else ()
+                before = route.addresses
+                route.addresses = (known[number],) if number in known else ()
                 if before and before != route.addresses:
                     self._close_route(route)
             if not links.own and (link := peer.routes[0].link) is not None:
@@ -418,7 +422,8 @@ class TlsTransport(RaftTransport):
             return
         if route.link is not None:
             link.handshake_s = _REDIAL_HANDSHAKE_S
-        link.number, route.dialling = number, link
+        link.number = number
+        route.dialling = link
         self._links[link.fileno()] = link
         self._epoll.register(link.fileno(), link.watched)
 
@@ -539,8 +544,11 @@ class TlsTransport(RaftTransport):
             self._drop(old)
         if route.dialling is link:
             route.dialling = None
-        link.stage, link.up_at, link.working_since = ConnectionStage.up, now, now
-        route.link, route.refusals = link, 0
+        link.stage = ConnectionStage.up
+        link.up_at = now
+        link.working_since = now
+        route.link = link
+        route.refusals = 0
         if uid not in self._up:
             self._send_on(uid, link)
         log.info("%s is connected%s", uid, self._on_link(link))
@@ -567,13 +575,16 @@ class TlsTransport(RaftTransport):
 
     def _follow(self, uid: str, peer: Peer, link: PeerConnection, now: float) -> None:
         """Handle the first message on a connection that the peer has switched to."""
-        before, peer.inbound = peer.inbound, link
+        before = peer.inbound
+        peer.inbound = link
         if before is None:
             return
-        current, order = self._up[uid], self._cluster_links.order
+        current = self._up[uid]
+        order = self._cluster_links.order
         # A peer leaves a preferred link only if it has failed, which this node may not have noticed yet.
         if current is before and order.index(link.number) > order.index(before.number):
-            before.working_since, link.is_stalled = now, False
+            before.working_since = now
+            link.is_stalled = False
             current = link
         self._send_on(uid, current)
 

@@ -86,8 +86,11 @@ class Daemon:
         self.is_up = True
         self.is_writing = self.is_managing = False
         self.shutdown = self.foreseen = None
-        self.history, self.outage, self.quiet = BalanceHistory(), QuorumGrace(), ChangeDetector()
-        self.absences, self.observations = RemovedNodes(), SlotObservations()
+        self.history = BalanceHistory()
+        self.outage = QuorumGrace()
+        self.quiet = ChangeDetector()
+        self.absences = RemovedNodes()
+        self.observations = SlotObservations()
         self.memory = lrm.LrmState(session=f"{self.host.name}-{self.life}")
         self._again(self.life)
         if self.host.storage is not None:
@@ -109,7 +112,9 @@ class Daemon:
         """Poll all slots, with one read in flight at a time."""
         if not self.is_up or self.life != life or self.host.storage is None:
             return
-        begin, storage, boot = self.host.clock(), self.host.storage, self.host.boot
+        begin = self.host.clock()
+        storage = self.host.storage
+        boot = self.host.boot
 
         def seen(blocks: Mapping[str, str]) -> None:
             if self.is_up and self.life == life:
@@ -168,7 +173,8 @@ class Daemon:
         return replace(reading, status=self.foreseen) if self.foreseen is not None else reading
 
     def local_view(self) -> lrm.LocalView:
-        host, reading = self.host, self.reading()
+        host = self.host
+        reading = self.reading()
         _, registered, is_lease_wanted = host.guests_file
         own = reading.configs_on(host.name)
         running = frozenset(sid for sid in host.processes if sid in registered)
@@ -193,7 +199,8 @@ class Daemon:
         )
 
     def _serve(self) -> None:
-        reading, slot = self.reading(), self._slot()
+        reading = self.reading()
+        slot = self._slot()
         self.host.watcher.status_shown(self.host, reading.status)
         if self._rests(reading, slot):
             return
@@ -203,7 +210,8 @@ class Daemon:
         profile = self.profile()
         if (wanted, profile, slot) != self._keeper_input():
             self.host.guests_file = (wanted[0] + 1, *wanted[1:])
-            self.host.profile_file, self.host.slot_file = profile, slot
+            self.host.profile_file = profile
+            self.host.slot_file = slot
         for action in steps.actions:
             self._act(action)
         if self.shutdown is not None and steps.is_at_rest:
@@ -224,8 +232,10 @@ class Daemon:
         A renewal changes only the lease expiry, so the cache key omits it. A step that reads the expiry is never
         skipped.
         """
-        host, now = self.host, self.host.clock()
-        lease, sids = _with_expiry(host.published, 0.0), tuple(host.processes)
+        host = self.host
+        now = self.host.clock()
+        lease = _with_expiry(host.published, 0.0)
+        sids = tuple(host.processes)
         asked = (self.memory, reading, lease, sids, self.shutdown, self._keeper_input(), slot)
         if asked != self._asked or now >= self._idle_until:
             self._asked = asked
@@ -273,7 +283,8 @@ class Daemon:
 
     def view(self) -> View:
         name = self.host.name
-        replica, reading = self.store.replicas[name], self.reading()
+        replica = self.store.replicas[name]
+        reading = self.reading()
         nodes = self._nodes(reading)
         dismissed = replica.state.dismissed
         holders = [service.node for service in reading.status.service_status.values()]
@@ -304,7 +315,8 @@ class Daemon:
         return self.absences.look(holders, members, self.profile().takeover_after_s, self.host.clock())
 
     def _nodes(self, reading: ParsedStore) -> dict[NodeName, Node]:
-        replica, now = self.store.replicas[self.host.name], self.host.clock()
+        replica = self.store.replicas[self.host.name]
+        now = self.host.clock()
         nodes: dict[NodeName, Node] = {}
         for other in self.names:
             held = replica.state.leases.get(other)
@@ -331,7 +343,8 @@ class Daemon:
         if view.is_leader:
             term = self.store.replicas[self.host.name].term
             view = self.outage.excuse(view, self.host.clock(), term=term)
-        revision, now = self.reading().revision, self.epoch + self.host.timeline.now
+        revision = self.reading().revision
+        now = self.epoch + self.host.timeline.now
         if self.quiet.is_same(view, revision, now):
             return
         decision = decide(view, now)
@@ -349,7 +362,8 @@ class Daemon:
         self._propose(command, partial(self._decided, decision))
 
     def _decided(self, decision: Decision, answer: Answer) -> None:
-        self.is_managing, self.foreseen = False, None
+        self.is_managing = False
+        self.foreseen = None
         if isinstance(answer, StoreDone):
             self.history = decision.history
             for line in decision.journal:

@@ -172,8 +172,11 @@ class SimHost:
         self.processes.clear()
         self.migrating.clear()
         self.deferred.clear()
-        self.keeper, self.fed_at = None, None
-        self.published, self.guests_file, self.profile_file = LeaseState(), (0, (), False), DEFAULT
+        self.keeper = None
+        self.fed_at = None
+        self.published = LeaseState()
+        self.guests_file = (0, (), False)
+        self.profile_file = DEFAULT
         self.slot_file = None
         self.store.restart(self.name)
         self.on_off()
@@ -197,9 +200,11 @@ class SimHost:
         if not self.is_frozen:
             return
         self.watcher.log(f"{self.name}: thawed")
-        self.is_frozen, self.is_thawing = False, True
+        self.is_frozen = False
+        self.is_thawing = True
         self.awake_since = self.timeline.now
-        waiting, self.deferred = self.deferred, []
+        waiting = self.deferred
+        self.deferred = []
         # Threads wake in any order, so the keeper may handle a reply from before the freeze before its next tick.
         self.random.shuffle(waiting)
         if self.random.random() < 0.5:
@@ -254,7 +259,8 @@ class SimHost:
         """Run a tick under a live lease, skipping the state machine if it would only feed the watchdog."""
         if keeper is not self.calm:
             is_calm, until = lasting(partial(_is_idle_tick, keeper), self.clock())
-            self.calm, self.calm_until = keeper, until if is_calm else 0.0
+            self.calm = keeper
+            self.calm_until = until if is_calm else 0.0
         if self.clock() < self.calm_until:
             self._feed(bool(keeper.sids))
         else:
@@ -299,7 +305,10 @@ class SimHost:
                 self._reset(action.cause)
 
     def _write_slot(self, action: core.WriteSlot) -> None:
-        sent_at, sent_truly_at, life, boot = self.clock(), self.timeline.now, self.keeper_life, self.boot
+        sent_at = self.clock()
+        sent_truly_at = self.timeline.now
+        life = self.keeper_life
+        boot = self.boot
 
         def written() -> None:
             if self.keeper is None or self.keeper_life != life:
@@ -317,7 +326,8 @@ class SimHost:
         return [sid for sid in self.keeper.sids if sid in self.processes]
 
     def _call(self, action: core.Renew | core.Acquire | core.Release) -> None:
-        sent_at, life = self.clock(), self.keeper_life
+        sent_at = self.clock()
+        life = self.keeper_life
 
         def answered(answer: Answer) -> None:
             self.after(
@@ -374,7 +384,8 @@ class SimHost:
             return
 
         def off() -> None:
-            off_s, self.crash_after_acquire_s = self.crash_after_acquire_s, 0.0
+            off_s = self.crash_after_acquire_s
+            self.crash_after_acquire_s = 0.0
             if not off_s:
                 return  # the faults were healed in the meantime
             self.power_off("power cut, before the first renewal")

@@ -143,7 +143,8 @@ class World:
         self.store.on_commit = self.checks.committed
         self.store.loss = self.random.choice((0, 0, 0.03, 0.15))
         self.store.slowness = self.random.choice((0, 0, 0.05))
-        self.checks.hosts, self.checks.store = self.hosts, self.store
+        self.checks.hosts = self.hosts
+        self.checks.store = self.store
         self.checks.on_arrival = self._arrived
         self.checks.progress = Progress(self.checks, self.store, self.undisturbed_manager)
         readings = self.readings = ParsedStoreCache(names)
@@ -153,7 +154,8 @@ class World:
         if self.has_slots:
             self.storage = Storage(self.timeline, slots)
         for name, host in self.hosts.items():
-            host.store, host.storage = self.store, self.storage
+            host.store = self.store
+            host.storage = self.storage
             self.daemons[name] = Daemon(
                 host,
                 self.store,
@@ -166,7 +168,8 @@ class World:
                 epoch=self.epoch,
             )
             self.daemons[name].on_migrate = self._migrate
-            self.daemons[name].hears, self.daemons[name].wants_slot = self._slot_reports, self.has_slots
+            self.daemons[name].hears = self._slot_reports
+            self.daemons[name].wants_slot = self.has_slots
             self.daemons[name].is_cut_off = lambda other: self.hosts[other].is_cut_off
             host.on_power = partial(self.power_on, name)
             host.on_boot, host.on_off = partial(self._boot, name), partial(self._off, name)
@@ -227,7 +230,8 @@ class World:
 
     def _rules(self) -> Rules:
         """Choose up to two affinity rules that remain satisfiable with one node down."""
-        names, sids = sorted(self.hosts), frozenset(self.sids[:2])
+        names = sorted(self.hosts)
+        sids = frozenset(self.sids[:2])
         allowed = dict.fromkeys(map(NodeName, self.random.sample(names, len(names) - 1)), 0)
         first = NodeName(self.random.choice(names))
         every: list[Rule] = [
@@ -287,7 +291,8 @@ class World:
         return {other: daemon.slot_report for other, daemon in self.daemons.items() if self.can_talk(name, other)}
 
     def can_talk(self, one: str, other: str) -> bool:
-        first, second = self.hosts[one], self.hosts[other]
+        first = self.hosts[one]
+        second = self.hosts[other]
         if not (first.is_up and second.is_up) or first.is_frozen or second.is_frozen:
             return False
         return not self.cuts or frozenset((one, other)) not in self.cuts
@@ -347,7 +352,8 @@ class World:
     def _heal(self) -> str:
         """Heal all faults, and return the name of a node that stays down or an empty string."""
         self.checks.log("all faults are healed")
-        self.is_healing, self.checks.is_mild = True, False
+        self.is_healing = True
+        self.checks.is_mild = False
         self.cuts.clear()
         if self.storage is not None:
             self.storage.cuts.clear()
@@ -437,7 +443,8 @@ class World:
         name = self.store.leader
         if name is None or self.store.loss or self.store.slowness:
             return None
-        host, daemon = self.hosts[name], self.daemons[name]
+        host = self.hosts[name]
+        daemon = self.daemons[name]
         is_well = host.is_up and not host.is_frozen and daemon.is_up
         if not is_well or not self.store.is_leader(name) or not self.store.has_majority(name):
             return None
@@ -481,7 +488,8 @@ class World:
         self.store.propose(origin, command, lambda _answer: None, deadline_s=5.0)
 
     def shut_down(self, name: str, *, is_reboot: bool, off_s: float) -> None:
-        host, daemon = self.hosts[name], self.daemons[name]
+        host = self.hosts[name]
+        daemon = self.daemons[name]
         if not host.is_up or host.is_frozen or not daemon.is_up or daemon.shutdown is not None:
             return
         self.checks.log(f"{name}: {'rebooting' if is_reboot else 'shutting down'}")

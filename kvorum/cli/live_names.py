@@ -57,24 +57,24 @@ nodes = _names(lambda client: (member.name.rpartition("/")[2] for member in clie
 resources = _names(lambda client: (resource.sid for resource in client.ha.resources()))
 # Guests that HA does not manage yet.
 guests = _names(lambda client: set(_guests(client)) - {resource.sid for resource in client.ha.resources()})
-vms = _names(lambda client: (str(one.vmid) for one in client.guests.list().guests if one.kind == _VM))
-cts = _names(lambda client: (str(one.vmid) for one in client.guests.list().guests if one.kind != _VM))
-vmids = _names(lambda client: (str(one.vmid) for one in client.guests.list().guests))
+vms = _names(lambda client: (str(guest.vmid) for guest in client.guests.list().guests if guest.kind == _VM))
+cts = _names(lambda client: (str(guest.vmid) for guest in client.guests.list().guests if guest.kind != _VM))
+vmids = _names(lambda client: (str(guest.vmid) for guest in client.guests.list().guests))
 rules = _names(lambda client: (rule.id for rule in client.ha.rules().rules))
 tasks = _names(lambda client: _tasks(client, running_only=False))
-users = _names(lambda client: (one.user for one in client.access.users()))
-groups = _names(lambda client: (one.group for one in client.access.groups()))
-sessions = _names(lambda client: (one.id for one in client.access.sessions() if one.id))
-realms = _names(lambda client: (one.name for one in client.realms.list()))
-roles = _names(lambda client: (one.role for one in client.access.roles()))
-tokens = _names(lambda client: (token.token for one in client.access.users() for token in one.tokens))
-pools = _names(lambda client: (one.pool for one in client.access.pools()))
-storages = _names(lambda client: (one.storage for one in client.storages.list()))
+users = _names(lambda client: (user.user for user in client.access.users()))
+groups = _names(lambda client: (group.group for group in client.access.groups()))
+sessions = _names(lambda client: (login.id for login in client.access.sessions() if login.id))
+realms = _names(lambda client: (realm.name for realm in client.realms.list()))
+roles = _names(lambda client: (role.role for role in client.access.roles()))
+tokens = _names(lambda client: (token.token for user in client.access.users() for token in user.tokens))
+pools = _names(lambda client: (pool.pool for pool in client.access.pools()))
+storages = _names(lambda client: (storage.storage for storage in client.storages.list()))
 # ACL subjects: users, tokens and groups.
 subjects = _names(
     lambda client: [
-        *(one.user for one in client.access.users()),
-        *(token.token for one in client.access.users() for token in one.tokens),
+        *(user.user for user in client.access.users()),
+        *(token.token for user in client.access.users() for token in user.tokens),
         *(f"@{one.group}" for one in client.access.groups()),
     ]
 )

@@ -53,13 +53,13 @@ _USER_TEXTS = ("first_name", "last_name", "email", "comment")
 
 def _users(client: "Client") -> dict[str, Fields]:
     return {
-        one.user: {
-            "enabled": one.enabled,
-            "expires": one.expires,
-            **{key: getattr(one, key) for key in _USER_TEXTS},
-            "groups": sorted(one.groups),
+        user.user: {
+            "enabled": user.enabled,
+            "expires": user.expires,
+            **{key: getattr(user, key) for key in _USER_TEXTS},
+            "groups": sorted(user.groups),
         }
-        for one in client.access.users()
+        for user in client.access.users()
     }
 
 
@@ -71,7 +71,7 @@ def _change_user(name: str, before: Fields | None, wanted: Fields) -> list[pb.Co
 
 
 def _groups(client: "Client") -> dict[str, Fields]:
-    return {one.group: {"comment": one.comment} for one in client.access.groups()}
+    return {group.group: {"comment": group.comment} for group in client.access.groups()}
 
 
 def _change_group(name: str, before: Fields | None, wanted: Fields) -> list[pb.ConfigChange]:
@@ -81,7 +81,7 @@ def _change_group(name: str, before: Fields | None, wanted: Fields) -> list[pb.C
 
 
 def _roles(client: "Client") -> dict[str, Fields]:
-    return {one.role: {"privileges": sorted(one.privileges)} for one in client.access.roles() if not one.built_in}
+    return {role.role: {"privileges": sorted(role.privileges)} for role in client.access.roles() if not role.built_in}
 
 
 def _change_role(name: str, before: Fields | None, wanted: Fields) -> list[pb.ConfigChange]:
@@ -92,9 +92,9 @@ def _change_role(name: str, before: Fields | None, wanted: Fields) -> list[pb.Co
 
 def _tokens(client: "Client") -> dict[str, Fields]:
     return {
-        one.token: {"expires": one.expires, "separated": one.privilege_separation, "comment": one.comment}
+        token.token: {"expires": token.expires, "separated": token.privilege_separation, "comment": token.comment}
         for user in client.access.users()
-        for one in user.tokens
+        for token in user.tokens
     }
 
 
@@ -165,17 +165,17 @@ def _quota(value: Any) -> dict[str, str]:
 
 def _pools(client: "Client") -> dict[str, Fields]:
     try:
-        quotas = {one.pool: render_limits(one.limits) for one in client.quotas.list()}
+        quotas = {quota.pool: render_limits(quota.limits) for quota in client.quotas.list()}
     except Unsupported:  # the node has an older release
         quotas = {}
     return {
-        one.pool: {
-            "comment": one.comment,
-            "guests": sorted(one.vmids),
-            "storages": sorted(one.storages),
-            "quota": quotas.get(one.pool, {}),
+        pool.pool: {
+            "comment": pool.comment,
+            "guests": sorted(pool.vmids),
+            "storages": sorted(pool.storages),
+            "quota": quotas.get(pool.pool, {}),
         }
-        for one in client.access.pools()
+        for pool in client.access.pools()
     }
 
 
@@ -207,7 +207,8 @@ def _change_pool(name: str, before: Fields | None, wanted: Fields) -> list[pb.Co
 
 def _storages(client: "Client") -> dict[str, Fields]:
     return {
-        one.storage: {"type": one.type, "options": dict(sorted(one.options.items()))} for one in client.storages.list()
+        storage.storage: {"type": storage.type, "options": dict(sorted(storage.options.items()))}
+        for storage in client.storages.list()
     }
 
 
@@ -242,15 +243,15 @@ def state(value: Any) -> str:
 
 def _resources(client: "Client") -> dict[str, Fields]:
     return {
-        one.sid: {
-            "state": _STATES.get(one.request_state, "started"),
-            "comment": one.comment,
-            "max_restart": one.max_restart,
-            "max_relocate": one.max_relocate,
-            "failback": one.failback,
-            "priority": one.priority,
+        resource.sid: {
+            "state": _STATES.get(resource.request_state, "started"),
+            "comment": resource.comment,
+            "max_restart": resource.max_restart,
+            "max_relocate": resource.max_relocate,
+            "failback": resource.failback,
+            "priority": resource.priority,
         }
-        for one in client.ha.resources()
+        for resource in client.ha.resources()
     }
 
 
@@ -266,20 +267,20 @@ def _change_resource(sid: str, before: Fields | None, wanted: Fields) -> list[pb
 
 def _rules(client: "Client") -> dict[str, Fields]:
     return {
-        one.id: {
-            "rule": one.kind,
-            "resources": sorted(one.resources),
-            "nodes": dict(sorted(one.nodes.items())),
-            "affinity": one.affinity,
-            "after": sorted(one.after),
-            "delay": one.delay_seconds,
-            "deadline": one.deadline_seconds,
-            "strict": one.strict,
-            "weight": one.weight,
-            "enabled": one.enabled,
-            "comment": one.comment,
+        rule.id: {
+            "rule": rule.kind,
+            "resources": sorted(rule.resources),
+            "nodes": dict(sorted(rule.nodes.items())),
+            "affinity": rule.affinity,
+            "after": sorted(rule.after),
+            "delay": rule.delay_seconds,
+            "deadline": rule.deadline_seconds,
+            "strict": rule.strict,
+            "weight": rule.weight,
+            "enabled": rule.enabled,
+            "comment": rule.comment,
         }
-        for one in client.ha.rules().rules
+        for rule in client.ha.rules().rules
     }
 
 

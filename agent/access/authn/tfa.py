@@ -58,14 +58,14 @@ class Factors:
     @property
     def kinds(self) -> tuple[str, ...]:
         """The factor types that can be used to log in."""
-        totp = ("totp",) if any(one.is_enabled for one in self.totp) else ()
-        keys = ("webauthn",) if any(one.is_enabled for one in self.keys) else ()
+        totp = ("totp",) if any(totp.is_enabled for totp in self.totp) else ()
+        keys = ("webauthn",) if any(key.is_enabled for key in self.keys) else ()
         return (*totp, *keys, *(("recovery",) if self.recovery else ()))
 
     @property
     def ids(self) -> frozenset[str]:
         """The IDs of the TOTP factors and security keys."""
-        return frozenset({*(one.id for one in self.totp), *(one.id for one in self.keys)})
+        return frozenset({*(totp.id for totp in self.totp), *(key.id for key in self.keys)})
 
     def without_relying_party(self) -> "Factors":
         """Return a copy with security keys marked unusable, for when no relying party is configured."""
@@ -99,7 +99,7 @@ class FactorFile:
                 f"invalid second-factor file: {error}", path=TFA_CFG, remedy="restore the previous version"
             ) from error
         users = found.get("users", {}) if isinstance(found, dict) else None
-        if not isinstance(users, dict) or not all(isinstance(one, dict) for one in users.values()):
+        if not isinstance(users, dict) or not all(isinstance(kinds, dict) for kinds in users.values()):
             raise ConfigError(
                 "invalid second-factor file: 'users' must map user IDs to objects",
                 path=TFA_CFG,
@@ -115,13 +115,13 @@ class FactorFile:
         totp = tuple(one for entry in _rows(kinds.get("totp")) if (one := _totp(entry)) is not None)
         recovery = kinds.get("recovery")
         hashes = recovery.get("entries", []) if isinstance(recovery, dict) else []
-        own = tuple(one for one in hashes if isinstance(one, str) and one.startswith(_HASHED))
+        own = tuple(digest for digest in hashes if isinstance(digest, str) and digest.startswith(_HASHED))
         rows = _rows(kinds.get("webauthn"))
         keys = tuple(key for entry in rows if (key := _security_key(entry)) is not None)
         others = [kind for kind, value in kinds.items() if value and kind not in ("totp", "webauthn", "recovery")]
         if len(keys) < len(rows):
             others.append("webauthn")
-        if any(one for one in hashes) and not own:
+        if any(digest for digest in hashes) and not own:
             others.append("recovery")
         if len(totp) < len(_rows(kinds.get("totp"))):
             others.append("totp")
@@ -145,7 +145,7 @@ class FactorFile:
             "public-key": base64.b64encode(key.public_key).decode(),
             "counter": key.counter,
         }
-        others = [one for one in _rows(kinds.get("webauthn")) if one.get("info", {}).get("id") != key.id]
+        others = [row for row in _rows(kinds.get("webauthn")) if row.get("info", {}).get("id") != key.id]
         return self._with(user, {**kinds, "webauthn": [*others, {"info": info, "entry": entry}]})
 
     def _check_new(self, user: str, description: str) -> None:
@@ -156,7 +156,9 @@ class FactorFile:
     def described(self, user: str, factor: str, *, description: str | None, is_enabled: bool | None) -> "FactorFile":
         """Return a copy with a factor's description and enabled flag updated. None means unchanged."""
         factors = self.of(user)
-        stored = {one.id: one.description for one in factors.totp} | {one.id: one.description for one in factors.keys}
+        stored = {totp.id: totp.description for totp in factors.totp} | {
+            key.id: key.description for key in factors.keys
+        }
         check_comment(description or "", stored.get(factor, ""), field="description", limit=DESCRIPTION_MAX)
         given = {"description": description, "enable": is_enabled}
         change = {name: value for name, value in given.items() if value is not None}
@@ -164,8 +166,8 @@ class FactorFile:
         for kind in ("totp", "webauthn"):
             if kind in kinds:
                 kinds[kind] = [
-                    {**one, "info": {**one["info"], **change}} if one.get("info", {}).get("id") == factor else one
-                    for one in _rows(kinds[kind])
+                    {**row, "info": {**row["info"], **change}} if row.get("info", {}).get("id") == factor else row
+                    for row in _rows(kinds[kind])
                 ]
         return self._with(user, kinds)
 
@@ -180,7 +182,7 @@ class FactorFile:
             kinds.pop("recovery", None)
         else:
             for kind in ("totp", "webauthn"):
-                kinds[kind] = [one for one in _rows(kinds.get(kind)) if one.get("info", {}).get("id") != factor]
+                kinds[kind] = [row for row in _rows(kinds.get(kind)) if row.get("info", {}).get("id") != factor]
         return self._with(user, {kind: value for kind, value in kinds.items() if value})
 
     def without_user(self, user: str) -> "FactorFile":
@@ -189,7 +191,7 @@ class FactorFile:
     def without_recovery_code(self, user: str, hashed: str) -> "FactorFile":
         kinds = self._kinds(user)
         recovery = kinds.get("recovery", {})
-        kept = [one for one in recovery.get("entries", []) if one != hashed]
+        kept = [entry for entry in recovery.get("entries", []) if entry != hashed]
         return self._with(user, {**kinds, "recovery": {**recovery, "entries": kept}})
 
     def _kinds(self, user: str) -> Mapping[str, Any]:
@@ -294,4 +296,4 @@ def _security_key(entry: Mapping[str, Any]) -> SecurityKey | None:
 
 
 def _rows(value: object) -> list[dict[str, Any]]:
-    return [one for one in value if isinstance(one, dict)] if isinstance(value, list) else []
+    return [item for item in value if isinstance(item, dict)] if isinstance(value, list) else []

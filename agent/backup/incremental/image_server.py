@@ -15,13 +15,26 @@ from itertools import groupby
 from . import layout
 from .layout import HOLE, SEGMENT_BYTES
 
-_OPT_ABORT, _OPT_GO, _OPT_STRUCTURED_REPLY, _OPT_SET_META_CONTEXT = 2, 7, 8, 10
-_REP_ACK, _REP_INFO, _REP_META_CONTEXT, _REP_UNSUPPORTED, _REP_UNKNOWN = 1, 3, 4, 2**31 + 1, 2**31 + 6
-_READ, _BLOCK_STATUS = 0, 7
-_CHUNK_DATA, _CHUNK_STATUS, _CHUNK_ERROR = 1, 5, 2**15 + 1
-_READ_ONLY, _ONE_EXTENT, _HOLE_AND_ZERO = 3, 8, 3
+_OPT_ABORT = 2
+_OPT_GO = 7
+_OPT_STRUCTURED_REPLY = 8
+_OPT_SET_META_CONTEXT = 10
+_REP_ACK = 1
+_REP_INFO = 3
+_REP_META_CONTEXT = 4
+_REP_UNSUPPORTED = 2**31 + 1
+_REP_UNKNOWN = 2**31 + 6
+_READ = 0
+_BLOCK_STATUS = 7
+_CHUNK_DATA = 1
+_CHUNK_STATUS = 5
+_CHUNK_ERROR = 2**15 + 1
+_READ_ONLY = 3
+_ONE_EXTENT = 8
+_HOLE_AND_ZERO = 3
 _ALLOCATION = b"base:allocation"
-_OPTION_MAX, _READ_MAX = 1 << 16, 32 << 20
+_OPTION_MAX = 1 << 16
+_READ_MAX = 32 << 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +50,8 @@ class Image:
         while length:
             number, start = divmod(offset, SEGMENT_BYTES)
             yield number, start, (count := min(length, SEGMENT_BYTES - start))
-            offset, length = offset + count, length - count
+            offset = offset + count
+            length = length - count
 
     def read(self, offset: int, length: int) -> bytes:
         return b"".join(self._read(*part) for part in self.parts(offset, length))
@@ -63,7 +77,9 @@ class _Connection:
     """Serves one client, which must support structured replies, as QEMU does."""
 
     def __init__(self, client: socket.socket, stream: BufferedIOBase, on_error: Callable[[str], None]) -> None:
-        self._client, self._stream, self._on_error = client, stream, on_error
+        self._client = client
+        self._stream = stream
+        self._on_error = on_error
 
     def negotiate(self, images: Mapping[str, Image]) -> Image | None:
         self._client.sendall(b"NBDMAGICIHAVEOPT" + struct.pack(">H", 3))

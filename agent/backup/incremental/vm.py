@@ -46,7 +46,8 @@ class Tracking:
 
     async def begin(self, disks: Sequence[Disk]) -> None:
         """Start this backup's bitmaps. Call it before the disks are captured."""
-        vmid, config = self.file.vmid, self.file.config
+        vmid = self.file.vmid
+        config = self.file.config
         self.disks = await self.driver.tracked_disks(vmid, config)
         keys = [one.key for one in disks if one.key in self.disks and not planning.why_untracked(one, vmid)]
         await self.driver.add_bitmaps(vmid, config, [(key, self.name(self.token)) for key in keys])
@@ -72,7 +73,8 @@ async def write(
     new: NewTree, files: Mapping[str, bytes], sources: Sequence[Source], file: GuestFile, tracking: Tracking | None
 ) -> None:
     """Store the captured disks and the config `files`. `tracking` is None for a stopped VM."""
-    space, options = new.space, new.options
+    space = new.space
+    options = new.options
     parent = await _parent(new, tracking) if tracking else None
     now_s = max(int(time.time()), parent.manifest.time + 1 if parent else 0)
     dirty = await _changes(new, sources, file, tracking, parent)
@@ -81,7 +83,8 @@ async def write(
         samples = await _samples(parent, maps, now_s, options.number("compare-segments")) if parent else []
     except KvorumError as error:
         space.handle.warn(f"reading all disks in full, because the previous backup is unreadable: {error.message}")
-        samples, dirty = [], {}
+        samples = []
+        dirty = {}
         records, maps = _plan(sources, parent, dirty, now_s)
     encoded = {layout.map_name(device): layout.encode_map(times) for device, times in maps.items()}
     write_files(
@@ -121,18 +124,23 @@ def _plan(
     sources: Sequence[Source], parent: Tree | None, dirty: Mapping[str, bytes], now_s: int
 ) -> tuple[dict[str, layout.Disk], dict[str, "array[int]"]]:
     """Return the record and the map of each disk. One without `dirty` flags is read in full."""
-    records, maps = {}, {}
+    records = {}
+    maps = {}
     for one in sources:
-        device, full_time, previous = device_name(one.disk.key), now_s, None
+        device = device_name(one.disk.key)
+        full_time = now_s
+        previous = None
         if parent and one.disk.key in dirty:
-            full_time, previous = parent.manifest.disks[device].full_time, parent.files[layout.map_name(device)]
+            full_time = parent.manifest.disks[device].full_time
+            previous = parent.files[layout.map_name(device)]
         records[device] = layout.Disk(one.size, one.disk.volume, full_time)
         maps[device] = planning.next_map(previous, dirty.get(one.disk.key, b""), one.size, now_s)
     return records, maps
 
 
 async def _parent(new: NewTree, tracking: Tracking) -> Tree | None:
-    snapshots, tracked = await new.predecessors(), {token for key in tracking.disks for token in tracking.tokens(key)}
+    snapshots = await new.predecessors()
+    tracked = {token for key in tracking.disks for token in tracking.tokens(key)}
     index = planning.choose_parent([one.fact(_BITMAP) for one in snapshots], tracked)
     return None if index is None else await new.load_parent(snapshots[index])
 
@@ -141,9 +149,11 @@ async def _changes(
     new: NewTree, sources: Sequence[Source], file: GuestFile, tracking: Tracking | None, parent: Tree | None
 ) -> dict[str, bytes]:
     """Return the dirty flags of the disks that need not be read in full, and log the reason for each of the others."""
-    token, usable = parent.snapshot.fact(_BITMAP) if parent else None, list[BitmapId]()
+    token = parent.snapshot.fact(_BITMAP) if parent else None
+    usable = list[BitmapId]()
     for one in sources:
-        key, obstacle = one.disk.key, planning.why_untracked(one.disk, file.vmid) if tracking else "the VM is stopped"
+        key = one.disk.key
+        obstacle = planning.why_untracked(one.disk, file.vmid) if tracking else "the VM is stopped"
         state = planning.DiskState(one.size, one.disk.volume, obstacle, tracking.tokens(key) if tracking else ())
         before = parent.manifest.disks.get(device_name(key)) if parent else None
         days = new.options.number("full-read-days")

@@ -49,10 +49,13 @@ def serve_segments(
     """
     from . import segment_fs  # loads libfuse
 
-    (manifest, files), meter, mapped = _load(config), Meter(bytes_per_s), {}
+    (manifest, files) = _load(config)
+    meter = Meter(bytes_per_s)
+    mapped = {}
     total = pending = count = unchanged = done = 0
     for device, address in disks.items():
-        size, times = manifest.disks[device].size, layout.decode_map(files[layout.map_name(device)])
+        size = manifest.disks[device].size
+        times = layout.decode_map(files[layout.map_name(device)])
         mapped[device] = disk = segment_fs.MappedDisk(open_disk(address), size, times)
         if disk.disk.size != size:
             raise OSError(f"{device} has {disk.disk.size} bytes instead of {size}")
@@ -67,8 +70,10 @@ def serve_segments(
                 meter.add(0)
             if times[number] != HOLE:
                 is_new = times[number] == manifest.time
-                total, pending = total + length, pending + length * is_new
-                count, unchanged = count + 1, unchanged + (not is_new)
+                total = total + length
+                pending = pending + length * is_new
+                count = count + 1
+                unchanged = unchanged + (not is_new)
         files[layout.map_name(device)] = layout.encode_map(times)
 
     def on_read(length: int) -> None:
@@ -88,8 +93,10 @@ def serve_segments(
 
 def unpack_segments(config: str, device: str, target: Address | None = None, bytes_per_s: int = 0) -> None:
     """Write a tar stream of a disk's segments to a new volume, or without `target` only check that it is complete."""
-    (manifest, files), meter = _load(config), Meter(bytes_per_s)
-    size, times = manifest.disks[device].size, layout.decode_map(files[layout.map_name(device)])
+    (manifest, files) = _load(config)
+    meter = Meter(bytes_per_s)
+    size = manifest.disks[device].size
+    times = layout.decode_map(files[layout.map_name(device)])
     disk = open_disk(target, is_writable=True) if target else None
     if disk and disk.size < size:
         raise OSError(f"the volume for {device} is too small")
@@ -101,14 +108,16 @@ def unpack_segments(config: str, device: str, target: Address | None = None, byt
             forget_members(archive)
             if member.isdir():
                 continue
-            number, content = int(Path(member.name).name), archive.extractfile(member)
+            number = int(Path(member.name).name)
+            content = archive.extractfile(member)
             if not 0 <= number < len(times) or times[number] == HOLE or content is None:
                 raise vma.damaged(f"{device} has an unexpected segment {number}")
             if member.size != layout.segment_length(size, number):
                 raise vma.damaged(f"segment {number} of {device} has the wrong size")
             if disk:
                 _write_sparse(disk, number * SEGMENT_BYTES, content)
-            times[number], left = HOLE, left - 1
+            times[number] = HOLE
+            left = left - 1
             meter.add(member.size, 1 - left / total)
     # A truncated stream must fail with restic's message, which it only gives if it is not cut off.
     sys.stdin.buffer.read()
@@ -146,7 +155,8 @@ def serve_images(config: str, mount: Sequence[str], snapshot: str, socket: str, 
     threading.Thread(target=run_restic, daemon=True).start()
     while not Path(snapshot).parent.exists():
         time.sleep(0.05)
-    (manifest, files), root = _load(config), os.open(snapshot, os.O_DIRECTORY)
+    (manifest, files) = _load(config)
+    root = os.open(snapshot, os.O_DIRECTORY)
     images = {
         device: image_server.Image(root, device, disk.size, layout.decode_map(files[layout.map_name(device)]))
         for device, disk in manifest.disks.items()

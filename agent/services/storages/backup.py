@@ -61,7 +61,8 @@ _FORWARD_TIMEOUT_S = 3600.0
 
 
 def register(registry: Registry) -> None:
-    service, host = BackupService(registry), registry.guests.host
+    service = BackupService(registry)
+    host = registry.guests.host
     backup_pb2_grpc.add_BackupServiceServicer_to_server(service, registry.server)
     registry.add_undo(REMOVE_SCRATCH, remove_scratch, needs_quorum=False)
     registry.add_undo(dump.RELEASE_GUEST, partial(dump.release_after_crash, host))
@@ -71,7 +72,9 @@ def register(registry: Registry) -> None:
     registry.add_undo(restore_test.REMOVE_COPY, partial(restore_test.remove_copy, host))
     registry.add_undo(REPORT_INTERRUPTED, partial(report_interrupted, host, service.backups.notify))
     state = registry.context.paths.tasks.parent / "backup-jobs.json"
-    starters, tasks, online = registry.job_starters, registry.context.tasks, registry.online_nodes
+    starters = registry.job_starters
+    tasks = registry.context.tasks
+    online = registry.online_nodes
     starters[JOB_TYPE] = JobRunner(service.backups, tasks, online).start
     starters[VERIFY_JOB] = starters[COPY_JOB] = StorageJobRunner(host, tasks, online).start
     registry.add_loop("backup jobs", Scheduler(host, state, lambda due: starters[due.type](due)).run)
@@ -90,8 +93,11 @@ def _on_node(method: Callable[[Any, Any, Any], Awaitable[Any]]) -> Rpc:
 class BackupService(backup_pb2_grpc.BackupServiceServicer):
     def __init__(self, registry: Registry) -> None:
         context = registry.context
-        self._registry, self._host, self._tasks = registry, registry.guests.host, context.tasks
-        self.forwarding, self.once = Forwarding(context), IdempotencyGuard(context)
+        self._registry = registry
+        self._host = registry.guests.host
+        self._tasks = context.tasks
+        self.forwarding = Forwarding(context)
+        self.once = IdempotencyGuard(context)
         notify = Dispatcher(NotificationWatcher(registry.core, registry.events).load).notify
         self._vm_files = VmFiles(self._host, self._open_files)
         self.backups = BackupContext(
@@ -101,11 +107,9 @@ class BackupService(backup_pb2_grpc.BackupServiceServicer):
     @idempotent
     @_on_node
     async def CreateBackup(self, request: pb.CreateBackupRequest, context: Any) -> pb.CreateBackupResponse:
-        options, authorizer, defaults = (
-            parse_options(request.options),
-            current_authorizer(),
-            await load_defaults(self._host),
-        )
+        options = parse_options(request.options)
+        authorizer = current_authorizer()
+        defaults = await load_defaults(self._host)
         # Fixing the storage keeps a backup that follows its guest to another node on the one that is authorized here.
         options["storage"] = defaults.under(options)["storage"]
         needed = ["Datastore.AllocateSpace", *(["Datastore.Allocate"] if options["prune-backups"] else [])]
@@ -130,7 +134,8 @@ class BackupService(backup_pb2_grpc.BackupServiceServicer):
     async def GetBackupDefaults(
         self, request: pb.GetBackupDefaultsRequest, context: Any
     ) -> pb.GetBackupDefaultsResponse:
-        principal, defaults = await current_authorizer().principal(), await load_defaults(self._host)
+        principal = await current_authorizer().principal()
+        defaults = await load_defaults(self._host)
         options = defaults.under({"storage": request.storage} if request.storage else {})
         found = {name: options[name] for name in DEFAULTABLE if options[name]}
         if any(principal.may(f"/storage/{found['storage']}", f"Datastore.{one}") for one in ("Audit", "AllocateSpace")):
@@ -144,7 +149,9 @@ class BackupService(backup_pb2_grpc.BackupServiceServicer):
     @idempotent
     @_on_node
     async def RestoreBackup(self, request: pb.RestoreBackupRequest, context: Any) -> Any:
-        vmid, kind, host = parse_vmid(request.vmid), archives.guest_kind(request.archive), self._host
+        vmid = parse_vmid(request.vmid)
+        kind = archives.guest_kind(request.archive)
+        host = self._host
         if request.type not in ("", archives.TYPES[kind]):
             raise InvalidInput(f"this backup is of type {archives.TYPES[kind]}, not {request.type}", field="archive")
         old = None
@@ -158,7 +165,8 @@ class BackupService(backup_pb2_grpc.BackupServiceServicer):
         self.forwarding.require_guests_here()
         if old and request.pool:
             await self._require_member(vmid, request.pool)
-        authorizer, target = current_authorizer(), Target(kind, vmid, "" if old else request.pool)
+        authorizer = current_authorizer()
+        target = Target(kind, vmid, "" if old else request.pool)
         await _authorize_restore(host, authorizer, request, target, old)
         # VM.Backup alone must not undo the firewall that an administrator has set up since the backup.
         with_firewall = not old or (await authorizer.principal()).may(f"/vms/{vmid}", "VM.Allocate")

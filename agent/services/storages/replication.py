@@ -60,7 +60,9 @@ def register(registry: Registry) -> None:
 class ReplicationService(NodeRpcService, replication_pb2_grpc.ReplicationServiceServicer):
     def __init__(self, registry: Registry) -> None:
         super().__init__(registry)
-        self._guests, self._events, self._records = registry.guests, registry.events, registry.guests.arrivals.records
+        self._guests = registry.guests
+        self._events = registry.events
+        self._records = registry.guests.arrivals.records
         directory = self._context.paths.tasks.with_name("replication")
         self._replication = ReplicationContext(
             host=self._host,
@@ -131,7 +133,9 @@ class ReplicationService(NodeRpcService, replication_pb2_grpc.ReplicationService
     async def DeleteReplicationJob(
         self, request: pb.DeleteReplicationJobRequest, context: Any
     ) -> pb.DeleteReplicationJobResponse:
-        vmid, owner, targets = jobs.guest_of(request.id), "", set()
+        vmid = jobs.guest_of(request.id)
+        owner = ""
+        targets = set()
         with suppress(NotFound):
             owner = (await self._host.inventory.find_current(vmid)).node
 
@@ -181,7 +185,8 @@ class ReplicationService(NodeRpcService, replication_pb2_grpc.ReplicationService
         config = await load_config(self._host)
         for file in await self._host.inventory.of_node(self._host.node()):
             for job in jobs.valid_jobs(jobs.following(config, file.vmid, file.node), file.vmid):
-                state, due = self.scheduler.state_of(job, file), self.scheduler.next_run(job, file)
+                state = self.scheduler.state_of(job, file)
+                due = self.scheduler.next_run(job, file)
                 idle = "failed" if state.failures else "ok" if state.last_sync_s else "new"
                 status = pb.ReplicationStatus(
                     state="running" if job.id in self.scheduler.running else "disabled" if job.is_disabled else idle,
@@ -199,7 +204,8 @@ class ReplicationService(NodeRpcService, replication_pb2_grpc.ReplicationService
     async def ReceiveReplica(
         self, request: pb.ReceiveReplicaRequest, context: Any
     ) -> AsyncIterator[pb.ReceiveReplicaResponse]:
-        caller, responses = current_caller(), asyncio.Queue[Response | None]()
+        caller = current_caller()
+        responses = asyncio.Queue[Response | None]()
         source = NodeName(caller.via or caller.name)
         work = asyncio.create_task(receive(self._replication, source, parse_offer(request), responses.put_nowait))
         work.add_done_callback(lambda _: responses.put_nowait(None))
@@ -222,7 +228,8 @@ class ReplicationService(NodeRpcService, replication_pb2_grpc.ReplicationService
 
     async def _states(self, nodes: Collection[str]) -> dict[str, pb.GetReplicationStateResponse]:
         """Return the state of each node that responds. The agent asks for itself, and the caller's view is filtered."""
-        request, states = pb.GetReplicationStateRequest(), {}
+        request = pb.GetReplicationStateRequest()
+        states = {}
 
         async def ask(node: str) -> None:
             with suppress(KvorumError, grpc.aio.AioRpcError):
@@ -269,11 +276,16 @@ def _message(job_id: str, job: Job | Problem, config: SectionConfig, files: dict
     vmid = jobs.guest_of(job_id) if re.fullmatch(jobs.JOB_ID, job_id) else Vmid(0)
     message = pb.ReplicationJob(id=job_id, vmid=vmid, guest_type=TYPES[files[vmid].kind] if vmid in files else "")
     if isinstance(job, Problem):
-        message.problem, message.source = str(job), files[vmid].node if vmid in files else ""
+        message.problem = str(job)
+        message.source = files[vmid].node if vmid in files else ""
         message.target = next(one.get("target", "")[:63] for one in config if one.id == job_id)
         return message
-    message.source, message.target, message.schedule = job.source, job.target, job.schedule
-    message.rate, message.disabled, message.comment = job.rate, job.is_disabled, job.comment
+    message.source = job.source
+    message.target = job.target
+    message.schedule = job.schedule
+    message.rate = job.rate
+    message.disabled = job.is_disabled
+    message.comment = job.comment
     message.remove_job = job.remove_job
     if vmid not in files and not job.remove_job:
         message.problem = f"guest {vmid} does not exist"
@@ -290,4 +302,5 @@ def _add_status(job: pb.ReplicationJob, states: dict[str, pb.GetReplicationState
     if job.remove_job:
         job.status.state = "removing"
     elif job.problem:
-        job.status.state, job.status.error = "failed", job.problem
+        job.status.state = "failed"
+        job.status.error = job.problem

@@ -38,13 +38,15 @@ def register(registry: Registry) -> None:
 class VolumeCopyService(NodeRpcService, volume_copy_pb2_grpc.VolumeCopyServiceServicer):
     @idempotent
     async def CopyVolume(self, request: pb.CopyVolumeRequest, context: Any) -> Any:
-        source, target = Volid(request.volid), Volid(request.target)
+        source = Volid(request.volid)
+        target = Volid(request.target)
         request.target_node = request.target_node or request.node or node_resource(self.forwarding.node)
         if not current_caller().is_node:
             request.node = await self._node_of_user(source) or request.node
         if node := self.forwarding.elsewhere(request.node):
             return await self.forwarding.call(node, request)
-        storages, target_node = await self._host.storages(), parse_node_resource(request.target_node)
+        storages = await self._host.storages()
+        target_node = parse_node_resource(request.target_node)
         volume_copy.guest_volume(storages, source, "volume")
         await storages.describe(source)
         storage = parse_volid(target, field="target")[0]
@@ -73,13 +75,16 @@ class VolumeCopyService(NodeRpcService, volume_copy_pb2_grpc.VolumeCopyServiceSe
         return ""
 
     async def _send(self, handle: TaskHandle, *, source: Volid, target: Volid, node: str) -> None:
-        host, storages = self._host, await self._host.storages()
+        host = self._host
+        storages = await self._host.storages()
         async with AsyncExitStack() as stack:
             live = await stack.enter_async_context(volume_copy.holding(host, source))
-            size_bytes, still = await storages.size(source), source
+            size_bytes = await storages.size(source)
+            still = source
             if live:
                 # Only QEMU can read the disk consistently, so it first makes a temporary copy on this node.
-                vmid, storage = live.file.vmid, parse_volid(source)[0]
+                vmid = live.file.vmid
+                storage = parse_volid(source)[0]
                 name = storages.volume_name(storage, vmid, f"copy-{handle.upid.split(':')[3]}", storages.format(source))
                 still = await volume_copy.allocate_for(host, handle, Volid(f"{storage}:{name}"), size_bytes)
                 await volume_copy.fill(host, handle, source, live, still)
@@ -99,12 +104,14 @@ class VolumeCopyService(NodeRpcService, volume_copy_pb2_grpc.VolumeCopyServiceSe
 
     async def ReceiveVolumeCopy(self, request_iterator: Any, context: Any) -> pb.ReceiveVolumeCopyResponse:
         header = (await anext(request_iterator)).header
-        storages, target = await self._host.storages(), Volid(header.volid)
+        storages = await self._host.storages()
+        target = Volid(header.volid)
         await volume_copy.check_target(storages, target)
         if storages.format(target) == ImageFormat.subvol:
             raise InvalidInput("cannot convert between a subvolume and a disk image", field="target")
         await accept_stream(context)
-        failures, sizes = list[KvorumError](), list[int]()
+        failures = list[KvorumError]()
+        sizes = list[int]()
 
         async def work(handle: TaskHandle) -> None:
             try:
@@ -142,7 +149,8 @@ async def _parts(header: Part.Header, chunks: AsyncGenerator[Chunk, None], handl
     done = 0
     async for chunk in chunks:
         yield Part(data=chunk) if isinstance(chunk, bytes) else Part(zeros=length(chunk))
-        before, done = done, done + length(chunk)
+        before = done
+        done = done + length(chunk)
         if 100 * before // header.size_bytes != 100 * done // header.size_bytes:
             handle.progress(done / header.size_bytes)
     yield Part(end=Part.End())
