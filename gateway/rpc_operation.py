@@ -15,7 +15,7 @@ from gateway.call import Call
 from gateway.errors import no_such_guest
 from gateway.handlers.shared_parameters import DIRECTORIES, GUEST_PATH, TASK, version_of
 from gateway.operation import HandlingNode, Operation
-from gateway.schema import NULL, Schema, Value
+from gateway.schema import NULL, Schema, Value, value_of
 from kvorum._internal.calls import NamedRequest, Response
 from kvorum.errors import NotFound
 from kvorum.ids import node_resource, placed_guest_resource
@@ -39,8 +39,8 @@ def rpc_operation(
     """Define an operation that calls `rpc`, given as `Service/Method`.
 
     Each parameter sets the request field of the same name (with `_` for `-`), or the one that `fields` gives. A guest
-    path sets `name`, `node` is sent as `nodes/NAME`, and `digest` sets `expected_version`. `respond` converts the
-    response, and is not needed if `result` is NULL or TASK.
+    path sets `name`, `node` is sent as `nodes/NAME`, and `digest` sets `expected_version`. `result` declares how
+    the response is converted (`gateway.schema.value_of`), unless `respond` does that.
     """
     request_type = _request_types()[rpc]
     kind = match[1] if (match := _GUEST_PATH.match(path)) else ""
@@ -49,7 +49,6 @@ def rpc_operation(
     targets = {name: renamed.get(name, name.replace("-", "_")) for name in schemas if not (kind and name in GUEST_PATH)}
     unknown = set(targets.values()) - set(request_type.DESCRIPTOR.fields_by_name)
     assert not unknown, f"{method} {path}: {rpc} has no field {unknown}"
-    assert respond or result is NULL or result is TASK, f"{method} {path} needs `respond`"
 
     async def handle(call: Call) -> Value:
         values = {field: _field_value(call, name, schemas[name]) for name, field in targets.items() if call.has(name)}
@@ -57,7 +56,9 @@ def rpc_operation(
         response = await (ask_guest(call, kind, request) if kind else call.agent.ask(request))
         if respond is not None:
             return respond(response)
-        return response.task if result is TASK else None
+        if result is TASK:
+            return response.task
+        return None if result is NULL else value_of(result, response)
 
     place = HandlingNode.owner if kind else HandlingNode.named if "{node}" in path else HandlingNode.any
     return Operation(

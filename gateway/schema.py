@@ -4,9 +4,11 @@ The same schemas validate and convert parameters (`gateway.parameters`), check r
 OpenAPI document. Descriptions must be original text.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
+from operator import attrgetter
+from typing import Any
 
 # A string, number, flag (1 or 0) or None, or a list or object of these.
 Value = object
@@ -41,6 +43,13 @@ class Schema:
     properties: Mapping[str, "Schema"] = field(default_factory=dict)
     # For objects: allow additional properties.
     is_open: bool = False
+    # For results: how `value_of` reads this value from the enclosing message.
+    read: Callable[[Any], Any] | None = None
+
+    def source(self, path: str, convert: Callable[[Any], Any] = lambda value: value) -> "Schema":
+        """Return this result schema, read from the message's field at the dotted `path`."""
+        get = attrgetter(path)
+        return replace(self, read=lambda message: convert(get(message)))
 
     def as_optional(self) -> "Schema":
         return replace(self, optional=True)
@@ -130,6 +139,16 @@ def record(
     return Schema(
         kind=Kind.object, description=description, optional=optional, properties=dict(properties), is_open=is_open
     )
+
+
+def value_of(schema: Schema, message: Any, name: str = "") -> Value:
+    """Convert a response to the result that `schema` declares. A property without a source is the field of its name."""
+    value = schema.read(message) if schema.read else getattr(message, name) if name else message
+    if schema.kind is Kind.object:
+        return {key: value_of(inner, value, key) for key, inner in schema.properties.items()}
+    if schema.items:
+        return [value_of(schema.items, item) for item in value]
+    return int(value) if schema.kind is Kind.boolean else value
 
 
 def find(schemas: Mapping[str, Schema], name: str) -> Schema | None:

@@ -7,6 +7,7 @@ from gateway.call import Call
 from gateway.errors import ApiError, invalid_parameters
 from gateway.handlers.shared_parameters import STATES, TYPES, name_of
 from gateway.operation import Operation
+from gateway.rpc_operation import rpc_operation
 from gateway.schema import NULL, Schema, Value, flag, integer, many, record, text, words
 from kvorum.v1 import access_pb2 as pb
 from kvorum.v1 import overview_pb2
@@ -62,21 +63,6 @@ async def change_user(call: Call) -> Value:
     return None
 
 
-async def delete_user(call: Call) -> Value:
-    await call.agent.ask(pb.DeleteUserRequest(user=call.text("userid")))
-    return None
-
-
-async def set_password(call: Call) -> Value:
-    request = pb.SetPasswordRequest(
-        user=call.text("userid"),
-        password=call.text("password"),
-        confirmation_password=call.text("confirmation-password"),
-    )
-    await call.agent.ask(request)
-    return None
-
-
 async def list_tokens(call: Call) -> Value:
     answer = await call.agent.ask(pb.ListTokensRequest(user=call.text("userid")))
     return [_token(token) for token in answer.tokens]
@@ -123,13 +109,6 @@ async def delete_token(call: Call) -> Value:
     return None
 
 
-async def list_groups(call: Call) -> Value:
-    answer = await call.agent.ask(pb.ListGroupsRequest())
-    return [
-        {"groupid": group.group, "comment": group.comment, "users": ",".join(group.members)} for group in answer.groups
-    ]
-
-
 async def show_group(call: Call) -> Value:
     await call.require("/access/groups", "Sys.Audit", "Group.Allocate")
     answer = await call.agent.ask(pb.ListGroupsRequest())
@@ -139,54 +118,12 @@ async def show_group(call: Call) -> Value:
     raise ApiError(500, f"group '{call.text('groupid')}' does not exist")
 
 
-async def create_group(call: Call) -> Value:
-    await call.agent.ask(pb.CreateGroupRequest(group=call.text("groupid"), comment=call.text("comment")))
-    return None
-
-
-async def change_group(call: Call) -> Value:
-    request = pb.UpdateGroupRequest(group=call.text("groupid"))
-    if call.has("comment"):
-        request.comment = call.text("comment")
-    await call.agent.ask(request)
-    return None
-
-
-async def delete_group(call: Call) -> Value:
-    await call.agent.ask(pb.DeleteGroupRequest(group=call.text("groupid")))
-    return None
-
-
-async def list_roles(call: Call) -> Value:
-    answer = await call.agent.ask(pb.ListRolesRequest())
-    return [
-        {"roleid": role.role, "privs": ",".join(role.privileges), "special": int(role.built_in)}
-        for role in answer.roles
-    ]
-
-
 async def show_role(call: Call) -> Value:
     answer = await call.agent.ask(pb.ListRolesRequest())
     for role in answer.roles:
         if role.role == call.text("roleid"):
             return dict.fromkeys(role.privileges, 1)
     raise ApiError(500, f"role '{call.text('roleid')}' does not exist")
-
-
-async def create_role(call: Call) -> Value:
-    await call.agent.ask(pb.CreateRoleRequest(role=call.text("roleid"), privileges=call.words("privs")))
-    return None
-
-
-async def change_role(call: Call) -> Value:
-    request = pb.UpdateRoleRequest(role=call.text("roleid"), privileges=call.words("privs"), add=call.flag("append"))
-    await call.agent.ask(request)
-    return None
-
-
-async def delete_role(call: Call) -> Value:
-    await call.agent.ask(pb.DeleteRoleRequest(role=call.text("roleid")))
-    return None
 
 
 async def list_acl(call: Call) -> Value:
@@ -231,11 +168,6 @@ async def show_pool(call: Call) -> Value:
     return await _pool(call)
 
 
-async def create_pool(call: Call) -> Value:
-    await call.agent.ask(pb.CreatePoolRequest(pool=call.text("poolid"), comment=call.text("comment")))
-    return None
-
-
 async def change_pool(call: Call) -> Value:
     vmids = call.words("vms")
     if not all(word.isascii() and word.isdigit() and len(word) < 10 for word in vmids):
@@ -250,11 +182,6 @@ async def change_pool(call: Call) -> Value:
     if call.has("comment"):
         request.comment = call.text("comment")
     await call.agent.ask(request)
-    return None
-
-
-async def delete_pool(call: Call) -> Value:
-    await call.agent.ask(pb.DeletePoolRequest(pool=call.text("poolid")))
     return None
 
 
@@ -383,8 +310,10 @@ OPERATIONS = (
          parameters={**_ONE_USER, **_USER_PARAMETERS,
          "append": flag("Add to the user's groups instead of replacing them", optional=True),
                      "keys": _TEXT}),
-    _row("DELETE", "/access/users/{userid}", delete_user, "Remove a user", "DeleteUser", parameters=_ONE_USER, result=NULL),
-    _row("PUT", "/access/password", set_password, "Set a user's password", "SetPassword", result=NULL,
+    rpc_operation("DELETE", "/access/users/{userid}", "AccessService/DeleteUser", "Remove a user",
+         fields={"userid": "user"}, parameters=_ONE_USER),
+    rpc_operation("PUT", "/access/password", "AccessService/SetPassword", "Set a user's password",
+         fields={"userid": "user"},
          parameters={**_ONE_USER, "password": text(max_length=256), "confirmation-password": _TEXT}),
     _row("GET", "/access/users/{userid}/token", list_tokens, "List a user's API tokens", "ListTokens", parameters=_ONE_USER,
          result=many(record({"tokenid": text(), **_TOKEN}))),
@@ -400,25 +329,29 @@ OPERATIONS = (
                      "regenerate": flag("Replace the token's secret", default=False), "delete": words(optional=True)}),
     _row("DELETE", "/access/users/{userid}/token/{tokenid}", delete_token, "Remove an API token", "DeleteToken",
          parameters=_ONE_TOKEN, result=NULL),
-    _row("GET", "/access/groups", list_groups, "List groups", "ListGroups",
-         result=many(record({"groupid": text(), "comment": text(), "users": text()}))),
-    _row("POST", "/access/groups", create_group, "Create a group", "CreateGroup", result=NULL,
-         parameters={**_ONE_GROUP, "comment": _TEXT}),
+    rpc_operation("GET", "/access/groups", "AccessService/ListGroups", "List groups",
+         result=many(record({"groupid": text().source("group"), "comment": text(),
+                             "users": text().source("members", ",".join)})).source("groups")),
+    rpc_operation("POST", "/access/groups", "AccessService/CreateGroup", "Create a group",
+         fields={"groupid": "group"}, parameters={**_ONE_GROUP, "comment": _TEXT}),
     _row("GET", "/access/groups/{groupid}", show_group, "Get a group", "ListGroups",
          parameters=_ONE_GROUP, result=record({"comment": text(), "members": many(text())})),
-    _row("PUT", "/access/groups/{groupid}", change_group, "Update a group", "UpdateGroup", result=NULL,
-         parameters={**_ONE_GROUP, "comment": _TEXT}),
-    _row("DELETE", "/access/groups/{groupid}", delete_group, "Remove a group", "DeleteGroup", parameters=_ONE_GROUP,
-         result=NULL),
-    _row("GET", "/access/roles", list_roles, "List roles", "ListRoles",
-         result=many(record({"roleid": text(), "privs": text(), "special": flag()}))),
-    _row("POST", "/access/roles", create_role, "Create a role", "CreateRole", result=NULL,
-         parameters={**_ONE_ROLE, "privs": words(optional=True)}),
+    rpc_operation("PUT", "/access/groups/{groupid}", "AccessService/UpdateGroup", "Update a group",
+         fields={"groupid": "group"}, parameters={**_ONE_GROUP, "comment": _TEXT}),
+    rpc_operation("DELETE", "/access/groups/{groupid}", "AccessService/DeleteGroup", "Remove a group",
+         fields={"groupid": "group"}, parameters=_ONE_GROUP),
+    rpc_operation("GET", "/access/roles", "AccessService/ListRoles", "List roles",
+         result=many(record({"roleid": text().source("role"), "privs": text().source("privileges", ",".join),
+                             "special": flag().source("built_in")})).source("roles")),
+    rpc_operation("POST", "/access/roles", "AccessService/CreateRole", "Create a role",
+         fields={"roleid": "role", "privs": "privileges"}, parameters={**_ONE_ROLE, "privs": words(optional=True)}),
     _row("GET", "/access/roles/{roleid}", show_role, "Get a role's privileges", "ListRoles",
          parameters=_ONE_ROLE, result=record({}, is_open=True)),
-    _row("PUT", "/access/roles/{roleid}", change_role, "Update a role", "UpdateRole", result=NULL,
+    rpc_operation("PUT", "/access/roles/{roleid}", "AccessService/UpdateRole", "Update a role",
+         fields={"roleid": "role", "privs": "privileges", "append": "add"},
          parameters={**_ONE_ROLE, "privs": words(optional=True), "append": flag("Keep the existing privileges", default=False)}),
-    _row("DELETE", "/access/roles/{roleid}", delete_role, "Remove a role", "DeleteRole", parameters=_ONE_ROLE, result=NULL),
+    rpc_operation("DELETE", "/access/roles/{roleid}", "AccessService/DeleteRole", "Remove a role",
+         fields={"roleid": "role"}, parameters=_ONE_ROLE),
     _row("GET", "/access/acl", list_acl, "List ACL entries", "ListAcl",
          result=many(record({"path": text(), "ugid": text(), "roleid": text(), "propagate": flag(),
                              "type": text(choices=("user", "group", "token"))}))),
@@ -430,12 +363,15 @@ OPERATIONS = (
     _row("GET", "/pools", list_pools, "List pools", "ListPools",
          parameters={"poolid": _POOLID.as_optional(), "type": text(optional=True, choices=("qemu", "lxc", "storage"))},
          result=many(record({"poolid": text(), "comment": text(), "members": _MEMBERS.as_optional()}))),
-    _row("POST", "/pools", create_pool, "Create a pool", "CreatePool", parameters={**_ONE_POOL, "comment": _TEXT}, result=NULL),
+    rpc_operation("POST", "/pools", "AccessService/CreatePool", "Create a pool",
+         fields={"poolid": "pool"}, parameters={**_ONE_POOL, "comment": _TEXT}),
     _row("PUT", "/pools", change_pool, "Update a pool", "UpdatePool", parameters={**_ONE_POOL, **_POOL_CHANGE}, result=NULL),
-    _row("DELETE", "/pools", delete_pool, "Remove a pool", "DeletePool", parameters=_ONE_POOL, result=NULL),
+    rpc_operation("DELETE", "/pools", "AccessService/DeletePool", "Remove a pool",
+         fields={"poolid": "pool"}, parameters=_ONE_POOL),
     _row("GET", "/pools/{poolid}", show_pool, "Get a pool and its members", "ListPools",
          parameters={**_ONE_POOL, "type": text(optional=True, choices=("qemu", "lxc", "storage"))}, result=record(_POOL)),
     _row("PUT", "/pools/{poolid}", change_pool, "Update a pool by path", "UpdatePool", parameters={**_ONE_POOL, **_POOL_CHANGE},
          result=NULL),
-    _row("DELETE", "/pools/{poolid}", delete_pool, "Remove a pool by path", "DeletePool", parameters=_ONE_POOL, result=NULL),
+    rpc_operation("DELETE", "/pools/{poolid}", "AccessService/DeletePool", "Remove a pool by path",
+         fields={"poolid": "pool"}, parameters=_ONE_POOL),
 )  # fmt: skip

@@ -44,10 +44,6 @@ async def make_template(call: Call, kind: str) -> Value:
     return None
 
 
-def _feature(found: pb.GetGuestFeatureResponse) -> Value:
-    return {"hasFeature": int(found.available), "nodes": list(found.nodes), "reason": found.reason}
-
-
 def _operations(kind: str) -> tuple[Operation, ...]:
     is_vm = kind == "qemu"
     parameters = {
@@ -70,8 +66,8 @@ def _operations(kind: str) -> tuple[Operation, ...]:
         rpc_operation("GET", f"/nodes/{{node}}/{kind}/{{vmid}}/feature", "CloneService/GetGuestFeature",
                       "Check whether a guest supports snapshots, linked clones or full clones",
                       parameters={"feature": text(choices=("snapshot", "clone", "copy")), "snapname": text(optional=True)},
-                      fields={"snapname": "snapshot"}, respond=_feature,
-                      result=record({"hasFeature": flag(), "nodes": many(text()), "reason": text()})),
+                      fields={"snapname": "snapshot"},
+                      result=record({"hasFeature": flag().source("available"), "nodes": many(text()), "reason": text()})),
     )  # fmt: skip
 
 

@@ -2,17 +2,8 @@
 
 from gateway.message_json import message_schema, message_value
 from gateway.rpc_operation import rpc_operation
-from gateway.schema import Value, flag, integer, many, record, text
+from gateway.schema import flag, integer, many, record, text
 from kvorum.v1 import access_pb2 as pb
-
-
-def _explanation(response: pb.ExplainPermissionsResponse) -> Value:
-    return {
-        "steps": list(response.steps),
-        "privileges": sorted(response.privileges.propagated),
-        "inactive": response.inactive,
-    }
-
 
 OPERATIONS = (
     rpc_operation(
@@ -22,8 +13,13 @@ OPERATIONS = (
         "Explain how a user or API token gets its privileges on a path",
         parameters={"userid": text("Default: the caller", optional=True, max_length=160), "path": text(max_length=255)},
         fields={"userid": "user"},
-        result=record({"steps": many(text()), "privileges": many(text()), "inactive": text()}),
-        respond=_explanation,
+        result=record(
+            {
+                "steps": many(text()),
+                "privileges": many(text()).source("privileges.propagated", sorted),
+                "inactive": text(),
+            }
+        ),
     ),
     rpc_operation(
         "GET",

@@ -2,16 +2,7 @@
 
 from gateway.handlers.shared_parameters import name_of
 from gateway.rpc_operation import rpc_operation
-from gateway.schema import Value, flag, integer, many, record, text
-from kvorum.v1 import drain_pb2 as pb
-
-
-def _steps(response: pb.PlanDrainResponse) -> Value:
-    return [
-        {"vmid": step.vmid, "target": name_of(step.target_node), "mode": step.mode, "cause": step.cause}
-        for step in response.steps
-    ]
-
+from gateway.schema import flag, integer, many, record, text
 
 OPERATIONS = (
     rpc_operation(
@@ -29,12 +20,11 @@ OPERATIONS = (
             record(
                 {
                     "vmid": integer(),
-                    "target": text("Empty if the guest stays"),
+                    "target": text("Empty if the guest stays").source("target_node", name_of),
                     "mode": text("live, restart, offline or ha"),
                     "cause": text("Why the guest stays"),
                 }
             )
-        ),
-        respond=_steps,
+        ).source("steps"),
     ),
 )

@@ -259,9 +259,8 @@ OPERATIONS = (
         "NodeStorageService/ListOrphanedVolumes",
         "List guest volumes that no guest refers to",
         parameters={"storage": STORAGE},
-        result=many(record({"volid": text(), "vmid": integer(), "size": integer()})),
-        respond=lambda response: [
-            {"volid": one.volid, "vmid": one.vmid, "size": one.size_bytes} for one in response.volumes
-        ],
+        result=many(record({"volid": text(), "vmid": integer(), "size": integer().source("size_bytes")})).source(
+            "volumes"
+        ),
     ),
 )
