@@ -71,7 +71,9 @@ class NbdDisk:
         # The last range whose status was requested, and whether it reads as zeros.
         self._status = (range(0), False)
         self._extents: list[tuple[int, int]] = []
-        self._receive(18)
+        if not self._receive(18).startswith(b"NBDMAGICIHAVEOPT"):
+            self.close()
+            raise OSError(errno.EPROTO, f"{path} is not the socket of an NBD server")
         self._socket.sendall(struct.pack(">I", 3))
         self._option(_OPT_STRUCTURED_REPLY, b"")
         self._option(_OPT_SET_META_CONTEXT, _string(export) + struct.pack(">I", 1) + _string(context))

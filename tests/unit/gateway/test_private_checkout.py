@@ -14,7 +14,7 @@ import gateway
 from gateway import main, rpc_operation
 main.drop_privileges("nobody")
 document = json.loads(main.Gateway(None, main.ROUTER, main.OPERATIONS)._document)
-print(json.dumps([gateway.__file__, document["paths"], list(rpc_operation._methods()), "bü.test".encode("idna").decode()]))
+print(json.dumps([gateway.__file__, document["paths"], list(rpc_operation._request_types()), "bü.test".encode("idna").decode()]))
 """
 
 
