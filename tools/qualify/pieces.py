@@ -94,9 +94,9 @@ HOST = (
 )
 
 KVM = (
-    Part("kvm-rest", 35, CODE, [""]),
+    Part("kvm-rest", 38, CODE, [""]),
     _host("kvm-pause", 20, "pause"),
-    _host("kvm-selftest", 20, "selftest"),
+    _host("kvm-selftest", 25, "selftest"),
 )
 
 PIECES = (
