@@ -4,6 +4,7 @@ A line that ends in " is required" states a demand on callers. All others state 
 The arguments name modules that have moved. With any, names that a module imports from another are listed too.
 """
 
+import functools
 import importlib
 import inspect
 import pkgutil
@@ -31,7 +32,8 @@ def parameters(name, function):
 
 def members(name, owner, module):
     for key, member in vars(owner).items():
-        if key.startswith("_") and key != "__init__":
+        # A cached property has its function's module only since Python 3.13, so the records have none.
+        if (key.startswith("_") and key != "__init__") or isinstance(member, functools.cached_property):
             continue
         value = getattr(member, "__func__", member)
         home = getattr(value, "__module__", module) or ""

@@ -199,7 +199,7 @@ async def test_shared_volume_is_deleted_on_its_guests_node(world: World, monkeyp
     made = [await world.storages.allocate("all", Vmid(vmid), 1 << 20, "raw") for vmid in (101, 102)]
     passed_on = []
 
-    async def call(node: str, _stub: Any, _method: str, request: pb.DeleteVolumeRequest) -> pb.DeleteVolumeResponse:
+    async def call(node: str, request: pb.DeleteVolumeRequest) -> pb.DeleteVolumeResponse:
         passed_on.append((node, request.volid))
         return pb.DeleteVolumeResponse()
 

@@ -81,12 +81,13 @@ async def test_files_of_an_unprivileged_container_get_shifted_owners(tmp_path: P
     for directory in (root, *root.parents):
         if directory.stat().st_uid == os.getuid() and directory.parent.is_relative_to(tempfile.gettempdir()):
             directory.chmod(0o755)
+    # Not the default mapping, but within root's subordinate IDs.
     await unpack_template(
-        archive(tmp_path / "t.tar.gz", *GOOD), root, vmid=VMID, config=config, id_map=IdMap(200_000, 65_536)
+        archive(tmp_path / "t.tar.gz", *GOOD), root, vmid=VMID, config=config, id_map=IdMap(110_000, 50_000)
     )
-    assert root.stat().st_uid == 200_000
-    assert (root / "srv/mine").stat().st_uid == 201_000
-    assert (root / "etc/hostname").stat().st_uid == 200_000
+    assert root.stat().st_uid == 110_000
+    assert (root / "srv/mine").stat().st_uid == 111_000
+    assert (root / "etc/hostname").stat().st_uid == 110_000
     # A later chown would have cleared setuid.
     assert (root / "bin/busybox").stat().st_mode & 0o7777 == 0o4755
 
