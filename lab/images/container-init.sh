@@ -15,8 +15,8 @@ count=0
 while :; do
     count=$((count + 1))
     line="BOOT $boot COUNT $count"
-    echo "$line"
     echo "$line" >/run/www/count.new && mv /run/www/count.new /run/www/count
+    echo "$line"
     sleep 1 &
     wait $!
 done

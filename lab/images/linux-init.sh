@@ -79,8 +79,8 @@ count=0
 while :; do
     count=$((count + 1))
     line="BOOT $boot COUNT $count"
-    echo "$line" >$console
     echo "$line" >/run/www/count.new && mv /run/www/count.new /run/www/count
+    echo "$line" >$console
     [ -b "$disk" ] && echo "$line" | dd of="$disk" bs=512 seek=1 conv=sync,fsync,notrunc 2>/dev/null
     sleep 1
 done
