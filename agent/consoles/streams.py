@@ -16,6 +16,8 @@ from kvorum.errors import CommandFailed, Refused
 CHUNK_BYTES = 64 * 1024
 CONNECT_S = 5.0
 CLOSE_S = 2.0
+# How long a running program may keep its terminal closed.
+REOPEN_S = 5.0
 SIZE_MAX = 1000
 # Terminal size until the client reports its own.
 COLUMNS, ROWS = 80, 24
@@ -105,6 +107,7 @@ class PtyStream:
 
     async def read(self) -> bytes:
         loop = asyncio.get_running_loop()
+        deadline = None
         while True:
             try:
                 return os.read(self._terminal, CHUNK_BYTES)
@@ -114,8 +117,11 @@ class PtyStream:
                     return b""
                 await self._until_ready(loop.add_reader, loop.remove_reader)
             except OSError:
-                # EIO: the slave side is closed.
-                return b""
+                # EIO: the slave side is closed. That need not be the end: Debian 13's login opens it again.
+                deadline = deadline or loop.time() + REOPEN_S
+                if self._exit.done() or self._terminal < 0 or loop.time() > deadline:
+                    return b""
+                await asyncio.wait({self._exit}, timeout=0.02)
 
     async def write(self, data: bytes) -> None:
         loop, rest = asyncio.get_running_loop(), memoryview(data)
