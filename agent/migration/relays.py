@@ -2,7 +2,7 @@
 
 QEMU could serve NBD directly, but NBD negotiates in plaintext before TLS, which would expose its parser to
 unauthenticated clients. Instead, memory and disks each use a Unix socket with the same path on both nodes (libvirt
-cannot combine QEMU's TLS with a Unix socket). Child processes of the agents (`relay_process`) relay them over TLS 1.3
+cannot combine QEMU's TLS with a Unix socket). Child processes of the agents (`agent.relay`) relay them over TLS 1.3
 and verify each other's node UUID. Memory-only migrations need no relay because QEMU's stream starts with the TLS
 handshake.
 """
@@ -12,7 +12,6 @@ import contextlib
 import logging
 import math
 import socket
-import sys
 from collections.abc import AsyncIterator
 from enum import StrEnum
 from pathlib import Path
@@ -21,6 +20,7 @@ from typing import BinaryIO, cast
 from agent.host import qemu_user
 from agent.host.commands import run_long
 from agent.migration import tunnel
+from agent.relay.command import relay_command
 from kvorum.errors import KvorumError
 from kvorum.ids import NodeUid
 from kvorum.node import RUN, Pki
@@ -60,7 +60,7 @@ async def serve(path: Path, *, address: str, port: int, source: NodeUid, pki: Pk
     with socket.create_server(
         (address, port), family=socket.AF_INET6 if ":" in address else socket.AF_INET
     ) as listener:
-        async with _running(listener, path, arguments, source, pki):
+        async with _running(listener, path, [*relay_command("serve", pki, source), *arguments]):
             yield
 
 
@@ -78,17 +78,13 @@ async def forward(
         listener.bind(str(path))
         qemu_user.share(path, 0o660)
         listener.listen()
-        async with _running(listener, path, arguments, target, pki):
+        async with _running(listener, path, [*relay_command("forward", pki, target), *arguments]):
             yield
 
 
 @contextlib.asynccontextmanager
-async def _running(
-    listener: socket.socket, path: Path, arguments: list[str], peer: NodeUid, pki: Pki
-) -> AsyncIterator[None]:
+async def _running(listener: socket.socket, path: Path, argv: list[str]) -> AsyncIterator[None]:
     """Run a relay process, and remove `path` afterwards. Connections wait in the backlog until it has started."""
-    argv = [sys.executable, "-P", "-m", "agent.migration.relay_process", *arguments, f"--peer={peer}"]
-    argv += [f"--ca={pki.ca}", f"--certificate={pki.certificate}", f"--key={pki.key}"]
 
     def report(output: bytes) -> None:
         log.warning("relay %s: %s", path.name, output.decode(errors="replace").strip())

@@ -1,11 +1,10 @@
 """The messages of one replication run, and the process that carries its streams."""
 
-import sys
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from pathlib import Path
 
 from agent.host.pipeline import Stage
+from agent.relay.command import relay_command
 from kvorum.ids import Volid
 from kvorum.node import Pki
 
@@ -78,6 +77,5 @@ def tls_stage(
             on_report(int(line.split()[1]))
         return line.startswith("@")
 
-    program: list[str | Path] = [sys.executable, "-P", "-m", "agent.replication.tls_pipe", mode]
-    link = [peer_uid, address, ",".join(map(str, ports)), str(bytes_per_s)]
-    return Stage([*program, pki.ca, pki.certificate, pki.key, *link], on_line=on_line)
+    options = [f"--address={address}", *(f"--port={port}" for port in ports), f"--bytes-per-s={bytes_per_s}"]
+    return Stage([*relay_command(mode, pki, peer_uid), *options], on_line=on_line)

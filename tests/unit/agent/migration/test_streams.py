@@ -17,8 +17,8 @@ from agent.migration import relays, tunnel
 from agent.migration.client import LibvirtMover
 from agent.migration.source import PreparedTarget
 from agent.migration.streams import ByteStream, SocketStream
-from agent.peer_tls import check_peer
 from agent.pki import certificates, key_files
+from agent.relay.tls import check_peer
 from kvorum.errors import Unreachable
 from kvorum.ids import NodeUid
 from kvorum.node import Pki

@@ -2,6 +2,8 @@
 
 import asyncio
 import os
+import socket
+import ssl
 
 import pytest
 
@@ -50,3 +52,36 @@ async def test_a_failed_sender_fails_the_receiver(tmp_path):
         await send(source, port, Stage(["sh", "-c", "head -c 8M /dev/zero; exit 3"]))
     with pytest.raises(CommandFailed, match="cannot receive the stream"):
         await receiving
+
+
+@pytest.mark.parametrize("released", ["send", "receive"])
+async def test_a_released_node_is_understood(tmp_path, released):
+    source, target = nodes(tmp_path, SOURCE, TARGET)
+    (tmp_path / "in").write_bytes(data := os.urandom(3 << 20))
+    # A release writes the data, and then each side sends TLS's close_notify.
+    pki = source if released == "send" else target
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT if released == "send" else ssl.PROTOCOL_TLS_SERVER)
+    context.check_hostname = False
+    context.load_verify_locations(pki.ca)
+    context.load_cert_chain(pki.certificate, pki.key)
+    context.options &= ~ssl.OP_IGNORE_UNEXPECTED_EOF
+
+    def plain_send(port):
+        with context.wrap_socket(socket.create_connection(("127.0.0.1", port))) as tls:
+            tls.sendall(data)
+            tls.unwrap().close()
+
+    def plain_receive(server):
+        with context.wrap_socket(server.accept()[0], server_side=True, suppress_ragged_eofs=False) as tls:
+            (tmp_path / "out").write_bytes(b"".join(iter(lambda: tls.recv(1 << 20), b"")))
+            tls.unwrap().close()
+
+    if released == "send":
+        receiving, port = await listen(target, tmp_path / "out")
+        await asyncio.gather(asyncio.to_thread(plain_send, port), receiving)
+    else:
+        context.num_tickets = 0
+        with socket.create_server(("127.0.0.1", 0)) as server:
+            sending = send(source, server.getsockname()[1], tmp_path / "in")
+            await asyncio.gather(asyncio.to_thread(plain_receive, server), sending)
+    assert (tmp_path / "out").read_bytes() == data

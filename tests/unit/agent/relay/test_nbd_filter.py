@@ -10,11 +10,11 @@ from hypothesis import strategies as st
 
 from agent.host.commands import run
 from agent.migration import relays
-from agent.migration.nbd_filter import Ranges, ZeroFilter
+from agent.relay.nbd_filter import Ranges, ZeroFilter
 from agent.storage import nbd_server
 from agent.storage.sources import FileSource
 
-from .test_streams import SOURCE, TARGET, free_port, nodes
+from ..migration.test_streams import SOURCE, TARGET, free_port, nodes  # noqa: TID252
 
 MIB = 2**20
 RANGES = st.tuples(st.integers(0, 30), st.integers(1, 6)).map(lambda pair: (pair[0], sum(pair)))
