@@ -79,6 +79,18 @@ def test_parallel_assignments_do_not_spread() -> None:
     assert max(counts) <= 7 and sum(counts) <= 1194
 
 
+def test_commands_print_results_through_one_function() -> None:
+    """Use `print_result`. Test the format only where it changes a request, a prompt or the progress that is shown."""
+    branches = [
+        f"{name(path)}:{node.lineno}"
+        for path in SOURCES
+        if path.is_relative_to(ROOT / "kvorum" / "cli")
+        for node in ast.walk(tree(path))
+        if isinstance(node, ast.Compare) and ast.unparse(node.left) == "output"
+    ]
+    assert len(branches) <= 16, branches
+
+
 def test_every_package_describes_its_scope() -> None:
     assert [name(path) for path in PACKAGES if len((ast.get_docstring(tree(path)) or "").split()) < 15] == []
 

@@ -1,6 +1,6 @@
 """Prints a command's result in the format that `-o` asks for."""
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import rich_click as click
 
@@ -15,8 +15,13 @@ def print_result(
     rows: Iterable[Row] = (),
     columns: Sequence[str] = (),
     lines: Iterable[str] = (),
+    notes: Iterable[str] = (),
+    text: Callable[[], object] | None = None,
 ) -> None:
-    """Print `result` for scripts. For users, print the `fields`, the table of `rows` and the `lines` that are given."""
+    """Print `result` for scripts. For users, print the `fields`, the table of `rows` and the `lines` that are given.
+
+    `notes` follow on standard error. `text` prints a layout that these cannot describe.
+    """
     if output == "json":
         print_json(result)
         return
@@ -25,3 +30,7 @@ def print_result(
         print_table(list(rows), columns=columns)
     for line in lines:
         click.echo(line)
+    for note in notes:
+        click.echo(note, err=True)
+    if text:
+        text()

@@ -7,7 +7,6 @@ import rich_click as click
 
 from kvorum.cli._printing import print_result
 from kvorum.cli.escaping import printable
-from kvorum.cli.output import print_json
 from kvorum.errors import Timeout, Unreachable
 
 if TYPE_CHECKING:
@@ -37,8 +36,7 @@ def finish(session: "Session", upid: str, *, wait: bool, output: str, timeout_s:
     except KeyboardInterrupt:
         click.echo(f"\nthe task is still running; cancel it with 'kvorum task cancel {upid}'", err=True)
         raise click.Abort from None
-    if output == "json":
-        print_json(task)
+    print_result(output, task)
     from kvorum.client.tasks import require_success
 
     require_success(task)

@@ -3,8 +3,9 @@
 import rich_click as click
 
 from kvorum.cli import live_names
+from kvorum.cli._printing import print_result
 from kvorum.cli.access.user import split
-from kvorum.cli.output import output_option, print_json, print_table
+from kvorum.cli.output import output_option
 from kvorum.cli.session import Session, dry_run_option
 from kvorum.errors import PermissionDenied
 
@@ -41,15 +42,11 @@ def list_acl(session: Session, path: str, output: str) -> None:
       kvorum acl list /vms/100
     """
     found = session.client.access.acl(path)
-    if output == "json":
-        print_json(found)
-        return
-    rows = [
+    rows = (
         {"path": one.path, "who": one.subject, "role": one.role, "propagate": one.propagate} for one in found.entries
-    ]
-    print_table(rows, columns=("path", "who", "role", "propagate"))
-    for problem in found.problems:
-        click.echo(f"user.cfg, {problem}", err=True)
+    )
+    notes = (f"user.cfg, {problem}" for problem in found.problems)
+    print_result(output, found, rows=rows, columns=("path", "who", "role", "propagate"), notes=notes)
 
 
 @acl.command()
@@ -105,14 +102,9 @@ def explain(session: Session, user: str, path: str, privilege: str, output: str)
       kvorum acl explain 'alice@pve!ci' /storage/local --privilege Datastore.AllocateSpace
     """
     found = session.client.access.explain(user, path)
-    if output == "json":
-        print_json(found)
-    else:
-        for step in found.steps:
-            click.echo(step)
-        held = sorted(found.privileges.propagated)
-        click.echo(f"privileges: {', '.join(held) or 'none'}")
-        if found.inactive:
-            click.echo(f"these privileges are inactive: {found.inactive}")
+    lines = [*found.steps, f"privileges: {', '.join(sorted(found.privileges.propagated)) or 'none'}"]
+    if found.inactive:
+        lines.append(f"these privileges are inactive: {found.inactive}")
+    print_result(output, found, lines=lines)
     if privilege and (found.inactive or privilege not in found.privileges.propagated):
         raise PermissionDenied(f"{user} lacks {privilege} on {path}")

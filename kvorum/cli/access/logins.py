@@ -3,7 +3,8 @@
 import rich_click as click
 
 from kvorum.cli import live_names
-from kvorum.cli.output import local_time, output_option, print_json, print_table
+from kvorum.cli._printing import print_result
+from kvorum.cli.output import local_time, output_option
 from kvorum.cli.session import Session
 from kvorum.config.user_cfg import user_of
 from kvorum.errors import InvalidInput, NotFound
@@ -37,10 +38,7 @@ def list_sessions(connection: Session, user: str, output: str) -> None:
       kvorum session list alice@pve
     """
     found = [one for one in connection.client.access.sessions() if user in ("", user_of(one.user))]
-    if output == "json":
-        print_json(found)
-        return
-    rows = [
+    rows = (
         {
             "session": one.id or "API token",
             "user": one.user,
@@ -50,8 +48,8 @@ def list_sessions(connection: Session, user: str, output: str) -> None:
             "last used": local_time(one.last_use_time),
         }
         for one in found
-    ]
-    print_table(rows, columns=("session", "user", "from", "node", "since", "last used"))
+    )
+    print_result(output, found, rows=rows, columns=("session", "user", "from", "node", "since", "last used"))
 
 
 @session.command()

@@ -8,7 +8,7 @@ from kvorum.cli import live_names
 from kvorum.cli._printing import print_result
 from kvorum.cli.access.user import split
 from kvorum.cli.arguments import parse_settings
-from kvorum.cli.output import output_option, print_json, print_table
+from kvorum.cli.output import output_option
 from kvorum.cli.session import Session, dry_run_option
 from kvorum.config.quotas import RESOURCES
 
@@ -116,10 +116,7 @@ def usage(session: Session, name: str, output: str) -> None:
       kvorum pool usage web
     """
     found = session.client.quotas.list(name)
-    if output == "json":
-        print_json(found)
-        return
-    rows = [
+    rows = (
         {
             "pool": one.pool,
             "resource": key,
@@ -128,11 +125,9 @@ def usage(session: Session, name: str, output: str) -> None:
         }
         for one in found
         for key, resource in RESOURCES.items()
-    ]
-    print_table(rows, columns=("pool", "resource", "used", "limit"))
-    for one in found:
-        for warning in one.warnings:
-            click.echo(f"warning: {one.pool}: {warning}", err=True)
+    )
+    notes = (f"warning: {quota.pool}: {warning}" for quota in found for warning in quota.warnings)
+    print_result(output, found, rows=rows, columns=("pool", "resource", "used", "limit"), notes=notes)
 
 
 @pool.command()

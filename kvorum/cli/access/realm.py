@@ -10,7 +10,7 @@ from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.access.realm_job import job
 from kvorum.cli.access.user import read_password
 from kvorum.cli.arguments import parse_settings, wait_option
-from kvorum.cli.output import output_option, print_json, print_table
+from kvorum.cli.output import output_option
 from kvorum.cli.progress import finish
 from kvorum.cli.session import Session
 from kvorum.errors import InvalidInput
@@ -46,15 +46,12 @@ def list_realms(session: Session, output: str) -> None:
       kvorum realm list -o json
     """
     found = session.client.realms.list()
-    if output == "json":
-        print_json(found)
-        return
-    rows = [
+    rows = (
         {"realm": one.name, "type": one.type, "default": "yes" if one.default else "", "second factor": one.tfa,
          "comment": one.comment}
         for one in found
-    ]  # fmt: skip
-    print_table(rows, columns=("realm", "type", "default", "second factor", "comment"))
+    )  # fmt: skip
+    print_result(output, found, rows=rows, columns=("realm", "type", "default", "second factor", "comment"))
 
 
 @realm.command()

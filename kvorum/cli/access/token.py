@@ -6,7 +6,7 @@ from kvorum.cli import live_names
 from kvorum.cli._printing import print_result
 from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.access.user import moment, parse_moment
-from kvorum.cli.output import output_option, print_json
+from kvorum.cli.output import output_option
 from kvorum.cli.session import Session, dry_run_option
 from kvorum.errors import InvalidInput
 
@@ -139,8 +139,5 @@ def delete(session: Session, name: str) -> None:
 
 
 def print_secret(made: object, name: str, secret: str, output: str) -> None:
-    if output == "json":
-        print_json(made)
-        return
-    click.echo(secret)
-    click.echo(f"save this secret: it is not shown again. Use: Authorization: PVEAPIToken={name}=SECRET", err=True)
+    note = f"save this secret: it is not shown again. Use: Authorization: PVEAPIToken={name}=SECRET"
+    print_result(output, made, lines=[secret], notes=[note])

@@ -12,7 +12,7 @@ import rich_click as click
 from kvorum.cli import live_names
 from kvorum.cli._printing import print_result
 from kvorum.cli._synonyms import SynonymGroup
-from kvorum.cli.output import output_option, print_json, print_table
+from kvorum.cli.output import output_option
 from kvorum.cli.session import Session, dry_run_option
 from kvorum.errors import InvalidInput
 
@@ -221,15 +221,12 @@ def factors(session: Session, name: str, output: str) -> None:
       kvorum user factors alice@pve
     """
     found = session.client.access.second_factors(name)
-    if output == "json":
-        print_json(found)
-        return
-    rows = [
+    rows = (
         {"id": one.id, "kind": one.kind, "usable": one.usable, "since": moment(one.created) if one.created else "",
          "description": one.description}
         for one in found
-    ]  # fmt: skip
-    print_table(rows, columns=("id", "kind", "usable", "since", "description"))
+    )  # fmt: skip
+    print_result(output, found, rows=rows, columns=("id", "kind", "usable", "since", "description"))
 
 
 @user.command("add-totp")

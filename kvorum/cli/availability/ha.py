@@ -8,7 +8,7 @@ from kvorum.cli import live_names
 from kvorum.cli._printing import print_result
 from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.availability import ha_explain, ha_maintenance, ha_moves, ha_rule, ha_status
-from kvorum.cli.output import output_option, print_json
+from kvorum.cli.output import output_option
 from kvorum.cli.session import Session, dry_run_option
 from kvorum.errors import InvalidInput
 
@@ -141,12 +141,8 @@ def set_resource(
         failback=failback,
         priority=priority,
     )
-    if output == "json":
-        print_json(resource)
-    elif state is not None:
-        click.echo(f"updated {sid}, requested state: {state}")
-    else:
-        click.echo(f"updated {sid}")
+    requested = "" if state is None else f", requested state: {state}"
+    print_result(output, resource, lines=[f"updated {sid}{requested}"])
 
 
 @ha.command()

@@ -7,9 +7,10 @@ from typing import TYPE_CHECKING
 import rich_click as click
 
 from kvorum.cli import live_names
+from kvorum.cli._printing import print_result
 from kvorum.cli.availability.ha_maintenance import outcome_row
 from kvorum.cli.availability.ha_status import format_reserve, format_seconds
-from kvorum.cli.output import output_option, print_json, print_table, short
+from kvorum.cli.output import output_option, print_table, short
 from kvorum.cli.session import Session
 from kvorum.errors import InvalidInput, Refused
 
@@ -37,9 +38,10 @@ def explain(session: Session, sid: str, follow: bool, output: str) -> None:
       kvorum ha explain vm:100 --follow
     """
     answer = session.client.ha.explain(sid)
-    if output == "json":
-        print_json(answer)
-        return
+    print_result(output, answer, text=lambda: _print_explanation(session, sid, answer, follow=follow))
+
+
+def _print_explanation(session: Session, sid: str, answer: "pb.ExplainHaResourceResponse", *, follow: bool) -> None:
     for line in explained(answer):
         click.echo(line)
     while follow and (count := countdown(answer)):
@@ -113,22 +115,22 @@ def simulate(session: Session, killed: tuple[str, ...], any_nodes: int | None, o
             "specify exactly one of --kill and --any", field="--kill", remedy="use --kill NODE or --any 1"
         )
     answer = session.client.ha.simulate(killed, any_nodes=any_nodes or 0)
-    if output == "json":
-        print_json(answer)
-    elif any_nodes is not None:
-        print_reserve(answer.reserve)
-    if any_nodes is not None and not answer.reserve.every:
+    if any_nodes is None:
+        print_result(output, answer, text=lambda: _print_outcomes(answer, " and ".join(killed)))
+        return
+    print_result(output, answer, text=lambda: print_reserve(answer.reserve))
+    if not answer.reserve.every:
         raise Refused(
             "no failures were simulated: too few nodes are available for guests", remedy="see 'kvorum ha status'"
         )
-    if any_nodes is not None and answer.reserve.loss_count:
+    if answer.reserve.loss_count:
         raise Refused(
             f"{answer.reserve.loss_count} of {answer.reserve.looked_at} failure scenarios are not tolerated",
             remedy="add capacity, relax a rule, or raise the priority of important guests",
         )
-    if output == "json" or any_nodes is not None:
-        return
-    names = " and ".join(killed)
+
+
+def _print_outcomes(answer: "pb.SimulateHaResponse", names: str) -> None:
     if not answer.keeps_quorum:
         click.echo(
             f"without {names} there is no majority: no failover happens, and the remaining nodes stop their HA "
@@ -182,13 +184,10 @@ def records(session: Session, node: str, output: str) -> None:
       kvorum ha records --node n2
     """
     answer = session.client.ha.records(node=node)
-    if output == "json":
-        print_json(answer)
-        return
-    print_table([record_row(record) for record in answer.records], columns=RECORD_COLUMNS)
-    if answer.silent_nodes:
-        names = ", ".join(short(name) for name in answer.silent_nodes)
-        click.echo(f"no keeper status from {names}", err=True)
+    rows = (record_row(record) for record in answer.records)
+    silent = ", ".join(short(name) for name in answer.silent_nodes)
+    notes = [f"no keeper status from {silent}"] if silent else []
+    print_result(output, answer, rows=rows, columns=RECORD_COLUMNS, notes=notes)
 
 
 def record_row(record: "pb.HaRecord") -> dict[str, object]:

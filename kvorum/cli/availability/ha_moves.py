@@ -5,7 +5,8 @@ from typing import TYPE_CHECKING
 import rich_click as click
 
 from kvorum.cli import live_names
-from kvorum.cli.output import output_option, print_json
+from kvorum.cli._printing import print_result
+from kvorum.cli.output import output_option
 from kvorum.cli.session import Session
 from kvorum.errors import Refused, TaskFailed
 
@@ -84,8 +85,7 @@ def finish(session: Session, command: "pb.HaCommand", *, wait: bool, output: str
     except KeyboardInterrupt:
         click.echo("\nthe command is still running; see 'kvorum ha status'", err=True)
         raise click.Abort from None
-    if output == "json":
-        print_json(last)
+    print_result(output, last)
     if last.state == "refused":
         # A command that no manager picked up immediately can still be rejected later.
         raise Refused(f"{last.text}: {last.cause}", remedy="see 'kvorum ha status'")

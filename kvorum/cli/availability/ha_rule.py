@@ -6,8 +6,9 @@ from typing import TYPE_CHECKING
 import rich_click as click
 
 from kvorum.cli import live_names
+from kvorum.cli._printing import print_result
 from kvorum.cli._synonyms import SynonymGroup
-from kvorum.cli.output import output_option, print_json, print_table
+from kvorum.cli.output import output_option
 from kvorum.cli.session import Session, dry_run_option
 from kvorum.errors import InvalidInput, KvorumError, Refused
 
@@ -143,12 +144,8 @@ def list_rules(session: Session, output: str) -> None:
       kvorum ha rule list -o json
     """
     found = session.client.ha.rules()
-    if output == "json":
-        print_json(found)
-        return
-    print_table([rule_row(one) for one in found.rules], columns=COLUMNS)
-    for text in troubles(found):
-        click.echo(text, err=True)
+    rows = (rule_row(one) for one in found.rules)
+    print_result(output, found, rows=rows, columns=COLUMNS, notes=troubles(found))
 
 
 @rule.command()

@@ -5,7 +5,8 @@ from typing import TYPE_CHECKING
 
 import rich_click as click
 
-from kvorum.cli.output import output_option, print_fields, print_json, print_table, short
+from kvorum.cli._printing import print_result
+from kvorum.cli.output import output_option, print_fields, print_table, short
 from kvorum.cli.session import Session
 
 if TYPE_CHECKING:
@@ -30,10 +31,7 @@ def status(session: Session, output: str) -> None:
       kvorum ha status -o json | jq '.resources[] | select(.state == "error")'
     """
     state = session.client.ha.status(with_reserve=True)
-    if output == "json":
-        print_json(state)
-    else:
-        print_status(state)
+    print_result(output, state, text=lambda: print_status(state))
 
 
 @click.command()

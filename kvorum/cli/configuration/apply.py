@@ -6,8 +6,9 @@ from typing import TYPE_CHECKING, Any
 
 import rich_click as click
 
+from kvorum.cli._printing import print_result
 from kvorum.cli.configuration.diff import files_option
-from kvorum.cli.output import output_option, print_json
+from kvorum.cli.output import output_option
 from kvorum.cli.progress import finish
 from kvorum.cli.session import Session
 from kvorum.errors import KvorumError
@@ -62,10 +63,8 @@ def apply(session: Session, paths: tuple[str, ...], dry_run: bool, yes: bool, re
             if step.is_guest:
                 _apply_guest(session, step, is_dry_run=False)
         _apply_config(client, [step for step in steps if step not in needed], is_dry_run=False, reason=reason)
-    if output == "json":
-        print_json(as_rows(steps))
-    elif steps:
-        click.echo(f"{len(steps)} would change" if dry_run else f"{len(steps)} changed")
+    summary = f"{len(steps)} would change" if dry_run else f"{len(steps)} changed"
+    print_result(output, as_rows(steps), lines=[summary] if steps else [])
 
 
 def _storage_prerequisites(steps: "Sequence[Step]") -> "list[Step]":

@@ -5,7 +5,8 @@ from typing import BinaryIO
 import rich_click as click
 from click.exceptions import Exit
 
-from kvorum.cli.output import output_option, print_json
+from kvorum.cli._printing import print_result
+from kvorum.cli.output import output_option
 from kvorum.cli.session import Session
 from kvorum.config.problems import Problem
 from kvorum.node import MOUNT
@@ -35,12 +36,12 @@ def check(session: Session, path: str, file: BinaryIO | None, strict: bool, outp
     result = session.client.config.check(path.removeprefix(str(MOUNT)), content=file.read() if file else None)
     warnings = sum(one.warning for one in result.problems)
     errors = len(result.problems) - warnings
-    if output == "json":
-        print_json(result)
-    else:
-        for one in result.problems:
-            click.echo(Problem(one.path, one.line, f"warning: {one.cause}" if one.warning else one.cause))
-        omitted = f", not shown: {result.omitted}" if result.omitted else ""
-        click.echo(f"files checked: {result.files}, errors: {errors}, warnings: {warnings}{omitted}")
+    lines = [
+        str(Problem(problem.path, problem.line, f"warning: {problem.cause}" if problem.warning else problem.cause))
+        for problem in result.problems
+    ]
+    omitted = f", not shown: {result.omitted}" if result.omitted else ""
+    lines.append(f"files checked: {result.files}, errors: {errors}, warnings: {warnings}{omitted}")
+    print_result(output, result, lines=lines)
     if errors or (strict and warnings):
         raise Exit(2)

@@ -3,7 +3,8 @@
 import rich_click as click
 from click.exceptions import Exit
 
-from kvorum.cli.output import output_option, print_json
+from kvorum.cli._printing import print_result
+from kvorum.cli.output import output_option
 from kvorum.cli.session import Session
 
 # Exit code for --exit-code, distinct from all error codes.
@@ -31,11 +32,6 @@ def diff(session: Session, paths: tuple[str, ...], exit_code: bool, output: str)
     from kvorum.cli.configuration.applying import as_rows, show, steps_of
 
     steps = steps_of(session.client, paths)
-    if output == "json":
-        print_json(as_rows(steps))
-    elif steps:
-        show(steps)
-    else:
-        click.echo("no difference")
+    print_result(output, as_rows(steps), text=lambda: show(steps) if steps else click.echo("no difference"))
     if steps and exit_code:
         raise Exit(DIFFERS)

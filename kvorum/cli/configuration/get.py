@@ -6,8 +6,9 @@ from typing import Any
 import rich_click as click
 
 from kvorum.cli import live_names
+from kvorum.cli._printing import print_result
 from kvorum.cli.configuration.applying import GUEST_KINDS, present
-from kvorum.cli.output import as_yaml, asked_format, output_option, print_json, print_table
+from kvorum.cli.output import as_yaml, asked_format, output_option
 from kvorum.cli.session import Session
 from kvorum.errors import InvalidInput, NotFound
 
@@ -59,16 +60,14 @@ def get(session: Session, kind: str, names: tuple[str, ...], output: str) -> Non
         raise NotFound(f"there is no {kind} {missing[0]}", remedy=f"see 'kvorum get {kind}'")
     if names:
         documents = [document for document in documents if document["name"] in names]
-    if output == "table":
-        rows = [{**document, "fields": _short(document)} for document in documents]
-        print_table(rows, columns=("kind", "name", "fields"))
-    elif asked_format() == "yaml":
+    if asked_format() == "yaml":
         click.echo("---\n".join(as_yaml(document) for document in documents), nl=False)
     elif asked_format() == "name":
         for document in documents:
             click.echo(document["name"])
     else:
-        print_json(documents)
+        rows = ({**document, "fields": _short(document)} for document in documents)
+        print_result(output, documents, rows=rows, columns=("kind", "name", "fields"))
 
 
 def _documents(session: Session, kinds: tuple[str, ...]) -> Iterator[dict[str, Any]]:

@@ -11,7 +11,7 @@ from kvorum.cli.configuration import store_history
 from kvorum.cli.configuration.store_limits import limits, usage
 from kvorum.cli.configuration.store_locks import lock, locks, unlock
 from kvorum.cli.configuration.store_status import cluster_log, status
-from kvorum.cli.output import local_time, output_option, print_json
+from kvorum.cli.output import local_time, output_option
 from kvorum.cli.session import Session
 
 _ENTRY_POINT_GROUP = "kvorum.store_commands"
@@ -132,15 +132,13 @@ def delete(session: Session, path: str, recursive: bool, reason: str) -> None:
 def watch(session: Session, path: str, from_index: int, output: str) -> None:
     """Print changes as they happen, until interrupted."""
     for change in session.client.store.watch(path, from_index=from_index):
-        if output == "json":
-            print_json(change)
-            continue
         match change.WhichOneof("change"):
             case "written":
-                click.echo(f"{change.index}\twritten\t{change.written.path}")
+                lines = [f"{change.index}\twritten\t{change.written.path}"]
             case "deleted":
-                click.echo(f"{change.index}\tdeleted\t{change.deleted}")
+                lines = [f"{change.index}\tdeleted\t{change.deleted}"]
             case "moved":
-                click.echo(f"{change.index}\tmoved\t{change.moved.path} -> {change.moved.entry.path}")
+                lines = [f"{change.index}\tmoved\t{change.moved.path} -> {change.moved.entry.path}"]
             case _:
-                continue
+                lines = []
+        print_result(output, change, lines=lines)

@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING
 
 import rich_click as click
 
-from kvorum.cli.output import local_time, output_option, print_json, print_table
+from kvorum.cli._printing import print_result
+from kvorum.cli.output import local_time, output_option, print_table
 from kvorum.cli.session import Session
 from kvorum.errors import InvalidInput, KvorumError, NotFound, Refused
 
@@ -37,9 +38,10 @@ def log(session: Session, path: str, limit: int, output: str) -> None:
       kvorum store log nodes/n1/qemu-server -o json
     """
     found = list(islice(session.client.history.changes(path, page_size=min(limit, 500)), limit))
-    if output == "json":
-        print_json(found)
-        return
+    print_result(output, found, text=lambda: _print_changes(session, found))
+
+
+def _print_changes(session: Session, found: "list[pb.Change]") -> None:
     nodes = node_names(session) if found else {}
     rows = [
         {
@@ -72,10 +74,7 @@ def show(session: Session, place: str, output: str) -> None:
     """
     path, index = split_place(place)
     version = _version(session, path, index)
-    if output == "json":
-        print_json(version)
-        return
-    sys.stdout.buffer.write(version.content)
+    print_result(output, version, text=lambda: sys.stdout.buffer.write(version.content))
 
 
 @click.command("diff")
@@ -97,9 +96,11 @@ def diff(session: Session, path: str, old: int | None, new: int | None, output: 
     """
     before, after = _pair(session, path, old, new)
     lines = list(unified(before, after, path))
-    if output == "json":
-        print_json({"path": path, "old": _brief(before), "new": _brief(after), "diff": "".join(lines)})
-        return
+    result = {"path": path, "old": _brief(before), "new": _brief(after), "diff": "".join(lines)}
+    print_result(output, result, text=lambda: _print_diff(lines))
+
+
+def _print_diff(lines: list[str]) -> None:
     for line in lines:
         colour = next((colour for start, colour in _COLOURS if line.startswith(start)), None)
         # click strips colours when the output is not a terminal.
@@ -118,13 +119,13 @@ def blame(session: Session, path: str, output: str) -> None:
       kvorum store blame storage.cfg
     """
     lines = session.client.history.blame(path)
-    if output == "json":
-        print_json(list(lines))
-        return
     who = max((len(line.author) for line in lines), default=0)
-    for line in lines:
-        text = line.text.decode(errors="replace").rstrip("\r\n")
-        click.echo(f"{line.index:>8} {local_time(line.time)} {line.author:<{who}}  {text}")
+    texts = (
+        f"{line.index:>8} {local_time(line.time)} {line.author:<{who}}  "
+        + line.text.decode(errors="replace").rstrip("\r\n")
+        for line in lines
+    )
+    print_result(output, list(lines), lines=texts)
 
 
 @click.command("restore")
@@ -146,13 +147,8 @@ def restore(session: Session, place: str, reason: str, output: str) -> None:
     """
     path, index = split_place(place)
     entries = list(session.client.history.restore(path, index, reason=reason))
-    if output == "json":
-        print_json(entries)
-        return
-    for entry in entries:
-        click.echo(f"{entry.path} is at version {entry.version}")
-    if not entries:
-        click.echo(f"{path} already matches that version")
+    lines = [f"{entry.path} is at version {entry.version}" for entry in entries]
+    print_result(output, entries, lines=lines or [f"{path} already matches that version"])
 
 
 @click.command("forget")

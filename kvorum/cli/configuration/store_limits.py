@@ -5,7 +5,7 @@ import re
 import rich_click as click
 
 from kvorum.cli._printing import print_result
-from kvorum.cli.output import output_option, print_json, print_table
+from kvorum.cli.output import output_option
 from kvorum.cli.session import Session
 from kvorum.errors import InvalidInput
 
@@ -54,17 +54,13 @@ def usage(session: Session, output: str) -> None:
       kvorum store usage -o json
     """
     answer = session.client.settings.get()
-    if output == "json":
-        print_json(answer)
-        return
-    rows = [
+    rows = (
         {"limit": use.name, "used": use.used, "of": use.limit, "share": f"{use.used * 100 // max(1, use.limit)} %"}
         for use in answer.uses
-    ]
-    print_table(rows, columns=("limit", "used", "of", "share"))
-    click.echo(f"every change after index {answer.oldest_index} is kept")
-    for warning in answer.warnings:
-        click.echo(f"{click.style('warning:', fg='yellow')} {warning}", err=True)
+    )
+    lines = [f"every change after index {answer.oldest_index} is kept"]
+    notes = (f"{click.style('warning:', fg='yellow')} {warning}" for warning in answer.warnings)
+    print_result(output, answer, rows=rows, columns=("limit", "used", "of", "share"), lines=lines, notes=notes)
 
 
 def parse_size(text: str, field: str) -> int:

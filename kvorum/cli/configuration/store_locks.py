@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING
 
 import rich_click as click
 
+from kvorum.cli._printing import print_result
 from kvorum.cli.configuration.store_history import node_names
-from kvorum.cli.output import local_time, output_option, print_json, print_table
+from kvorum.cli.output import local_time, output_option, print_table
 from kvorum.cli.session import Session
 from kvorum.errors import NotFound, Refused
 
@@ -32,9 +33,10 @@ def locks(session: Session, output: str) -> None:
       kvorum store locks -o json
     """
     found = list(session.client.locks.list())
-    if output == "json":
-        print_json(found)
-        return
+    print_result(output, found, text=lambda: _print_locks(session, found))
+
+
+def _print_locks(session: Session, found: "list[pb.Lock]") -> None:
     names = node_names(session) if found else {}
     rows: list[dict[str, object]] = []
     for lock in found:

@@ -10,7 +10,7 @@ from click import get_current_context
 from kvorum.cli._printing import print_result
 from kvorum.cli.arguments import parse_settings
 from kvorum.cli.guests.common import VMIDS, check_kind, print_notices
-from kvorum.cli.output import config_line, output_option, print_fields, print_json, print_options
+from kvorum.cli.output import config_line, output_option, print_options
 from kvorum.cli.session import Session, dry_run_option
 from kvorum.ids import parse_vmid
 
@@ -53,15 +53,13 @@ def set_config(session: Session, /, vmid: int, settings: tuple[str, ...], pve: b
     """
     config = parse_settings(settings)
     guest = session.client.guests.update(vmid, config, **more)
-    if output == "json":
-        print_json(guest)
-        return
     if not pve:
-        print_fields(dict(sorted(guest.config.items())))
-    elif _noun() == "vm":
-        changes = [f"-{key} {guest.config.get(key, '')}" for key in sorted(config)]
-        click.echo(f"update VM {vmid}: {' '.join(changes + [f'-delete {key}' for key in more['delete_keys']])}")
-    print_notices(guest)
+        print_result(output, guest, fields=dict(sorted(guest.config.items())), text=lambda: print_notices(guest))
+        return
+    changes = [f"-{key} {guest.config.get(key, '')}" for key in sorted(config)]
+    changes += [f"-delete {key}" for key in more["delete_keys"]]
+    lines = [f"update VM {vmid}: {' '.join(changes)}"] if _noun() == "vm" else []
+    print_result(output, guest, lines=lines, text=lambda: print_notices(guest))
 
 
 @click.command("config")
@@ -91,15 +89,14 @@ def pending(session: Session, vmid: int, output: str) -> None:
     from kvorum.client.guests import current_settings
 
     guest = session.client.guests.get(vmid)
-    if output == "json":
-        print_json(list(guest.pending))
-        return
     current = current_settings(guest)
+    lines = []
     for key in sorted({*current, *guest.config}):
         if key in current:
-            click.echo(f"{'cur' if key in guest.config else 'del'} {config_line(key, current[key])}")
+            lines.append(f"{'cur' if key in guest.config else 'del'} {config_line(key, current[key])}")
         if key in guest.config and guest.config[key] != current.get(key):
-            click.echo(f"new {config_line(key, guest.config[key])}")
+            lines.append(f"new {config_line(key, guest.config[key])}")
+    print_result(output, list(guest.pending), lines=lines)
 
 
 @click.command()

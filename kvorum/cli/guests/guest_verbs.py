@@ -6,17 +6,18 @@ from typing import TYPE_CHECKING
 import rich_click as click
 
 from kvorum.cli import live_names
+from kvorum.cli._printing import print_result
 from kvorum.cli.arguments import parse_settings as parse_settings  # noqa: PLC0414 - released here
 from kvorum.cli.arguments import wait_option
 from kvorum.cli.guests import alias_output, config_verbs, snapshot_verbs
 from kvorum.cli.guests.common import COLUMNS, KINDS, VMIDS, check_kind, guest_row, print_notices
-from kvorum.cli.output import output_option, print_fields, print_json, print_table, short
+from kvorum.cli.output import output_option, print_fields, short
 from kvorum.cli.progress import finish
 from kvorum.cli.session import Session, dry_run_option
 from kvorum.ids import parse_vmid
 
 if TYPE_CHECKING:
-    pass
+    from kvorum.v1 import guest_pb2 as pb
 
 
 def add_verbs(group: click.RichGroup) -> None:
@@ -32,6 +33,14 @@ def add_verbs(group: click.RichGroup) -> None:
     _add_removal(group)
 
 
+def _print_guest(guest: "pb.Guest") -> None:
+    row = guest_row(guest)
+    print_fields({**row, "pid": guest.pid or "", "uptime": f"{guest.uptime_seconds} s", "version": guest.version})
+    click.echo()
+    print_fields(dict(sorted(guest.config.items())))
+    print_notices(guest)
+
+
 def _add_reads(group: click.RichGroup) -> None:
     noun = group.name or "guest"
 
@@ -45,13 +54,10 @@ def _add_reads(group: click.RichGroup) -> None:
 
         kind = pb.GuestKind.Value(KINDS[noun] or "GUEST_KIND_UNSPECIFIED")
         answer = session.client.guests.list(node=node, kind=kind)
-        if output == "json":
-            print_json(answer)
-            return
-        print_table([guest_row(guest) for guest in answer.guests], columns=COLUMNS)
-        if answer.unreachable_nodes:
-            names = ", ".join(short(name) for name in answer.unreachable_nodes)
-            click.echo(f"cannot reach {names}: the state of guests there is unknown", err=True)
+        rows = (guest_row(guest) for guest in answer.guests)
+        names = ", ".join(short(name) for name in answer.unreachable_nodes)
+        notes = [f"cannot reach {names}: the state of guests there is unknown"] if names else []
+        print_result(output, answer, rows=rows, columns=COLUMNS, notes=notes)
 
     @group.command()
     @click.argument("vmid", type=int, shell_complete=VMIDS[noun])
@@ -61,14 +67,7 @@ def _add_reads(group: click.RichGroup) -> None:
         """Show a guest's state and configuration."""
         check_kind(session, parse_vmid(vmid), noun)
         guest = session.client.guests.get(vmid)
-        if output == "json":
-            print_json(guest)
-            return
-        row = guest_row(guest)
-        print_fields({**row, "pid": guest.pid or "", "uptime": f"{guest.uptime_seconds} s", "version": guest.version})
-        click.echo()
-        print_fields(dict(sorted(guest.config.items())))
-        print_notices(guest)
+        print_result(output, guest, text=lambda: _print_guest(guest))
 
     @group.command("log")
     @click.argument("vmid", type=int, shell_complete=VMIDS[noun])

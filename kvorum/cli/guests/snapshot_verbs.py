@@ -7,9 +7,10 @@ from typing import Any
 import rich_click as click
 
 from kvorum.cli import live_names
+from kvorum.cli._printing import print_result
 from kvorum.cli.arguments import wait_option
 from kvorum.cli.guests.config_verbs import guest_argument
-from kvorum.cli.output import output_option, print_json, print_table
+from kvorum.cli.output import output_option
 from kvorum.cli.progress import finish
 from kvorum.cli.session import Session, dry_run_option
 
@@ -60,12 +61,10 @@ def snapshots(session: Session, vmid: int, pve: bool, output: str) -> None:
         for one in found.snapshots
     ]
     rows.append({"name": "current", "parent": found.current_parent, "time": "", "description": "You are here!"})
-    if output == "json":
-        print_json(found)
-    elif pve:
-        click.echo("\n".join(snapshot_tree(rows)))
+    if pve:
+        print_result(output, found, lines=snapshot_tree(rows))
     else:
-        print_table(rows, columns=("name", "parent", "time", "ram", "state", "description"))
+        print_result(output, found, rows=rows, columns=("name", "parent", "time", "ram", "state", "description"))
 
 
 def snapshot_tree(rows: list[dict[str, Any]]) -> Iterator[str]:

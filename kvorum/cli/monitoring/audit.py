@@ -6,7 +6,8 @@ from typing import IO, TYPE_CHECKING
 
 import rich_click as click
 
-from kvorum.cli.output import output_option, print_json, print_table
+from kvorum.cli._printing import print_result
+from kvorum.cli.output import output_option
 from kvorum.cli.session import Session
 from kvorum.errors import Refused
 
@@ -46,10 +47,7 @@ def list_records(session: Session, node: str, last: int, output: str) -> None:
       kvorum audit list --node n1 -o json
     """
     found = list(records(session, node))[-last:]
-    if output == "json":
-        print_json(found)
-        return
-    rows = [
+    rows = (
         {
             "number": one.number,
             "time": datetime.fromtimestamp(one.time_ms / 1000).astimezone().strftime("%Y-%m-%d %H:%M:%S"),
@@ -60,8 +58,8 @@ def list_records(session: Session, node: str, last: int, output: str) -> None:
             "result": one.result,
         }
         for one in found
-    ]
-    print_table(rows, columns=COLUMNS)
+    )
+    print_result(output, found, rows=rows, columns=COLUMNS)
 
 
 @audit.command()

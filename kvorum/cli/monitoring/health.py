@@ -6,8 +6,9 @@ from typing import TYPE_CHECKING
 import rich_click as click
 from click.exceptions import Exit
 
+from kvorum.cli._printing import print_result
 from kvorum.cli.escaping import printable
-from kvorum.cli.output import asked_format, output_option, print_json
+from kvorum.cli.output import asked_format, output_option
 from kvorum.cli.session import Session
 
 if TYPE_CHECKING:
@@ -33,10 +34,7 @@ def health(ctx: click.Context, show_all: bool, check: bool, output: str) -> None
         return
     found = ctx.obj.client.health.get()
     listed = [one for one in found.problems if show_all or not one.HasField("acknowledgement")]
-    if output == "json":
-        print_json(listed if asked_format() == "name" else found)
-    else:
-        _print(found, listed)
+    print_result(output, listed if asked_format() == "name" else found, text=lambda: _print(found, listed))
     if check and found.status != "ok":
         raise Exit(1)
 

@@ -1,7 +1,7 @@
 """`kvorum firewall`: the datacenter, node and guest firewalls."""
 
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import BinaryIO
 
@@ -10,7 +10,7 @@ import rich_click as click
 from kvorum.cli._printing import print_result
 from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.arguments import parse_settings
-from kvorum.cli.output import Command, output_option, print_fields, print_json, print_table
+from kvorum.cli.output import Command, output_option, print_table
 from kvorum.cli.session import Session, dry_run_option
 from kvorum.config.properties import parse_bool
 from kvorum.firewall.document import FirewallFile
@@ -87,10 +87,13 @@ def show(session: Session, target: Scope, output: str) -> None:
     names = ["rules", "aliases", *(f"{kind} {name}" for kind in ("ipset", "group") for name in file.names(kind))]
     sections = {name: [entry.fields for entry in file.entries(name)] for name in names}
     state = {"active": status.active, "unconfirmed": status.unconfirmed}
-    if output == "json":
-        print_json({**state, "problems": list(status.problems), "options": file.options, "sections": sections})
-        return
-    print_fields({**state, **file.options})
+    result = {**state, "problems": list(status.problems), "options": file.options, "sections": sections}
+    print_result(
+        output, result, fields={**state, **file.options}, text=lambda: _print_entries(file, names, status.problems)
+    )
+
+
+def _print_entries(file: FirewallFile, names: list[str], problems: Iterable[str]) -> None:
     click.echo()
     rows = [
         {
@@ -103,7 +106,7 @@ def show(session: Session, target: Scope, output: str) -> None:
         for position, entry in enumerate(file.entries(name))
     ]
     print_table(rows, columns=("section", "pos", "entry", "comment"))
-    for problem in status.problems:
+    for problem in problems:
         click.echo(f"warning: {problem}", err=True)
 
 

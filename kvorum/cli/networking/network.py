@@ -5,9 +5,10 @@ from typing import TextIO
 
 import rich_click as click
 
+from kvorum.cli._printing import print_result
 from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.arguments import parse_settings
-from kvorum.cli.output import output_option, print_json, print_table
+from kvorum.cli.output import output_option
 from kvorum.cli.progress import finish
 from kvorum.cli.session import Session
 from kvorum.cli.storages.storage_disks import node_option
@@ -55,10 +56,7 @@ def list_interfaces(session: Session, node: str, output: str) -> None:
       kvorum network list --node n2
     """
     found = session.client.network.get(node=node)
-    if output == "json":
-        print_json(found)
-        return
-    rows = [
+    rows = (
         {
             "name": one.name,
             "active": one.active,
@@ -67,12 +65,17 @@ def list_interfaces(session: Session, node: str, output: str) -> None:
             **one.settings,
         }
         for one in found.interfaces
-    ]
-    print_table(rows, columns=("name", "type", "active", "method", "cidr", "gateway", "cidr6", "ports", "note"))
-    for message in found.messages:
-        click.echo(f"warning: {message}", err=True)
+    )
+    notes = [f"warning: {message}" for message in found.messages]
     if found.diff:
-        click.echo("changes await confirmation" if found.phase == "unconfirmed" else f"changes are {_STAGED}", err=True)
+        notes.append("changes await confirmation" if found.phase == "unconfirmed" else f"changes are {_STAGED}")
+    print_result(
+        output,
+        found,
+        rows=rows,
+        columns=("name", "type", "active", "method", "cidr", "gateway", "cidr6", "ports", "note"),
+        notes=notes,
+    )
 
 
 @network.command()

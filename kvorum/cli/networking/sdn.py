@@ -5,7 +5,7 @@ import rich_click as click
 from kvorum.cli._printing import print_result
 from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.arguments import parse_settings, wait_option
-from kvorum.cli.output import output_option, print_json, print_table
+from kvorum.cli.output import output_option
 from kvorum.cli.progress import finish
 from kvorum.cli.session import Session
 
@@ -35,20 +35,16 @@ def list_objects(session: Session, output: str) -> None:
       kvorum sdn list
     """
     found = session.client.sdn.list()
-    if output == "json":
-        print_json(found)
-        return
-    rows = [
+    rows = (
         {
             "name": one.name,
             "state": one.state or "applied",
             "settings": " ".join(map("=".join, sorted(one.settings.items()))),
         }
         for one in found.objects
-    ]
-    print_table(rows, columns=("name", "state", "settings"))
-    for problem in found.problems:
-        click.echo(f"warning: {problem}", err=True)
+    )
+    notes = (f"warning: {problem}" for problem in found.problems)
+    print_result(output, found, rows=rows, columns=("name", "state", "settings"), notes=notes)
 
 
 @sdn.command()

@@ -1,6 +1,7 @@
 """`kvorum cluster`: cluster creation, membership, recovery and status."""
 
 import sys
+import typing
 from pathlib import Path
 from typing import Any
 
@@ -12,8 +13,11 @@ from kvorum.cli.nodes.cpu_baseline import cpu_baseline
 from kvorum.cli.nodes.links import link, link_option, print_links
 from kvorum.cli.nodes.options import CLUSTER_COMMANDS
 from kvorum.cli.nodes.update import update
-from kvorum.cli.output import as_json, local_time, output_option, print_fields, print_json, print_table, short
+from kvorum.cli.output import as_json, local_time, output_option, print_fields, print_table, short
 from kvorum.cli.session import Session
+
+if typing.TYPE_CHECKING:
+    from kvorum.v1 import cluster_pb2 as pb
 
 
 @click.group()
@@ -72,11 +76,7 @@ def token(session: Session, ttl_s: int, output: str) -> None:
       kvorum cluster token --ttl 600
     """
     made = session.client.cluster.create_join_token(ttl_s=ttl_s)
-    if output == "json":
-        print_json(made)
-    else:
-        click.echo(made.token)
-        click.echo(f"valid until {local_time(made.expire_time)}, for one node", err=True)
+    print_result(output, made, lines=[made.token], notes=[f"valid until {local_time(made.expire_time)}, for one node"])
 
 
 @cluster.command()
@@ -161,19 +161,15 @@ def recover(session: Session, from_this_node: bool, confirm: str, force: bool, d
       kvorum cluster recover --from-this-node --confirm home
     """
     plan = session.client.cluster.plan_recovery()
-    if dry_run and output == "json":
-        print_json(plan)
-        return
-    if output != "json":
-        print_fields(
-            {
-                "cluster": plan.cluster_name,
-                "new epoch": epochs.text(plan.epoch),
-                "last local change": f"{plan.last_index}, at {local_time(plan.last_change_time)}",
-                "lost nodes": ", ".join(short(name) for name in plan.lost_nodes) or "none",
-                "blockers": "; ".join(plan.obstacles),
-            }
-        )
+    fields = {
+        "cluster": plan.cluster_name,
+        "new epoch": epochs.text(plan.epoch),
+        "last local change": f"{plan.last_index}, at {local_time(plan.last_change_time)}",
+        "lost nodes": ", ".join(short(name) for name in plan.lost_nodes) or "none",
+        "blockers": "; ".join(plan.obstacles),
+    }
+    if dry_run or output != "json":
+        print_result(output, plan, fields=fields)
     if dry_run:
         return
     if not confirm:
@@ -227,9 +223,10 @@ def rejoin(session: Session) -> None:
 def status(session: Session, output: str) -> None:
     """Show quorum, leader and members."""
     state = session.client.cluster.status()
-    if output == "json":
-        print_json(state)
-        return
+    print_result(output, state, text=lambda: _print_status(state))
+
+
+def _print_status(state: "pb.GetClusterStatusResponse") -> None:
     if not state.cluster_name:
         click.echo("this node is not in a cluster; run 'kvorum cluster init' or 'kvorum cluster join'")
         return

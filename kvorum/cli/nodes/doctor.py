@@ -9,7 +9,8 @@ import rich_click as click
 from click.exceptions import Exit
 
 from kvorum.cli import live_names
-from kvorum.cli.output import output_option, print_json
+from kvorum.cli._printing import print_result
+from kvorum.cli.output import output_option
 from kvorum.cli.session import Session
 from kvorum.errors import CommandFailed, PermissionDenied
 from kvorum.node import AGENT_SOCKET
@@ -32,14 +33,13 @@ def doctor(session: Session, node: str, output: str) -> None:
         checks = [{"name": one.name, "status": one.status, "message": one.message, "fix": one.fix} for one in found]
     else:
         checks = _check_this_host()
-    if output == "json":
-        print_json(checks)
-    else:
-        for check in checks:
-            status = click.style(f"{check['status']:8}", fg=_COLORS.get(check["status"]))
-            click.echo(f"{status} {check['name']:18} {check['message']}")
-            if check["fix"]:
-                click.echo(f"{'':27} fix: {check['fix']}")
+    lines = []
+    for check in checks:
+        status = click.style(f"{check['status']:8}", fg=_COLORS.get(check["status"]))
+        lines.append(f"{status} {check['name']:18} {check['message']}")
+        if check["fix"]:
+            lines.append(f"{'':27} fix: {check['fix']}")
+    print_result(output, checks, lines=lines)
     if any(check["status"] == "failure" for check in checks):
         raise Exit(1)
 

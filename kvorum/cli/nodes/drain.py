@@ -3,7 +3,8 @@
 import rich_click as click
 
 from kvorum.cli import live_names
-from kvorum.cli.output import output_option, print_json, print_table, short
+from kvorum.cli._printing import print_result
+from kvorum.cli.output import output_option, short
 from kvorum.cli.progress import finish
 from kvorum.cli.session import Session
 
@@ -42,14 +43,12 @@ def drain(
     client = session.client
     maintenance = maintenance and any(resource.state for resource in client.ha.status().resources)
     steps = client.drain.plan(name, target=target, with_local_disks=with_local_disks, maintenance=maintenance)
-    if output != "json":
+    if dry_run or output != "json":
         rows = [
             {"vmid": step.vmid, "target": short(step.target_node) or "stays", "mode": step.mode, "why": step.cause}
             for step in steps
         ]
-        print_table(rows, columns=("vmid", "target", "mode", "why"))
-    elif dry_run:
-        print_json(steps)
+        print_result(output, steps, rows=rows, columns=("vmid", "target", "mode", "why"))
     if dry_run:
         return
     if not yes:

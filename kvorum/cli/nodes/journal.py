@@ -6,10 +6,11 @@ from datetime import datetime
 
 import rich_click as click
 
+from kvorum.cli._printing import print_result
 from kvorum.cli.durations import parse_time
 from kvorum.cli.escaping import printable
 from kvorum.cli.nodes.packages import node_argument
-from kvorum.cli.output import as_json, output_option, print_json
+from kvorum.cli.output import as_json, output_option
 from kvorum.cli.session import Session
 from kvorum.errors import PASSING, InvalidInput
 from kvorum.ids import node_resource
@@ -99,8 +100,7 @@ def journal(
             if not follow:
                 raise
             response.Clear()
-    if output == "json":
-        print_json(collected)
+    print_result(output, collected)
 
 
 def _unix_time(text: str, field: str) -> int:

@@ -2,8 +2,9 @@
 
 import rich_click as click
 
+from kvorum.cli._printing import print_result
 from kvorum.cli._synonyms import SynonymGroup
-from kvorum.cli.output import output_option, print_json, print_table, short
+from kvorum.cli.output import output_option, print_table, short
 from kvorum.cli.session import Session
 from kvorum.errors import InvalidInput
 from kvorum.v1 import cluster_pb2
@@ -69,10 +70,7 @@ def link() -> None:
 def list_links(session: Session, output: str) -> None:
     """List each node's links, as seen from the connected node (*)."""
     nodes = list(session.client.cluster.nodes())
-    if output == "json":
-        print_json(nodes)
-    else:
-        print_links(nodes)
+    print_result(output, nodes, text=lambda: print_links(nodes))
 
 
 @link.command("set")

@@ -5,7 +5,7 @@ import rich_click as click
 from kvorum.cli import live_names
 from kvorum.cli._printing import print_result
 from kvorum.cli.escaping import printable
-from kvorum.cli.output import output_option, print_json, print_table
+from kvorum.cli.output import output_option
 from kvorum.cli.progress import finish
 from kvorum.cli.session import Session
 
@@ -29,10 +29,7 @@ def updates(session: Session, name: str, refresh: bool, output: str) -> None:
     if refresh:
         finish(session, api.refresh(name), wait=True, output="table")
     packages = api.updates(name)
-    if output == "json":
-        print_json(packages)
-        return
-    rows = [
+    rows = (
         {
             "package": one.name,
             "installed": one.old_version,
@@ -42,10 +39,19 @@ def updates(session: Session, name: str, refresh: bool, output: str) -> None:
             "reboot": one.needs_reboot,
         }
         for one in packages
-    ]
-    print_table(rows, columns=("package", "installed", "available", "action", "security", "reboot"))
-    for reason in api.reboot_reasons(name):
-        click.echo(f"reboot required: {printable(reason)}", err=True)
+    )
+
+    def print_reboot_reasons() -> None:
+        for reason in api.reboot_reasons(name):
+            click.echo(f"reboot required: {printable(reason)}", err=True)
+
+    print_result(
+        output,
+        packages,
+        rows=rows,
+        columns=("package", "installed", "available", "action", "security", "reboot"),
+        text=print_reboot_reasons,
+    )
 
 
 @click.command()
@@ -70,12 +76,9 @@ def changelog(session: Session, package: str, version: str, node: str) -> None:
 def versions(session: Session, name: str, output: str) -> None:
     """List the versions of the packages that matter for guests. NAME defaults to the connected node."""
     found = session.client.system.versions(name)
-    if output == "json":
-        print_json(found)
-        return
     rows = [{"package": one.name, "version": one.old_version, "state": one.state} for one in found.packages]
-    print_table(rows, columns=("package", "version", "state"))
-    click.echo(f"running: Kvorum {found.running_version}, kernel {found.running_kernel}", err=True)
+    running = f"running: Kvorum {found.running_version}, kernel {found.running_kernel}"
+    print_result(output, found, rows=rows, columns=("package", "version", "state"), notes=[running])
 
 
 @click.command("reboot-required")
@@ -104,20 +107,15 @@ def repository() -> None:
 def list_repositories(session: Session, node: str, output: str) -> None:
     """List the entries of apt's source files."""
     found = session.client.system.repositories(node)
-    if output == "json":
-        print_json(found)
-        return
     lists = ("types", "uris", "suites", "components")
     entries = [(file.path, index, one) for file in found.files for index, one in enumerate(file.repositories)]
-    rows = [
+    rows = (
         {"file": path, "index": index, "enabled": one.enabled} | {name: ",".join(getattr(one, name)) for name in lists}
         for path, index, one in entries
-    ]
-    print_table(rows, columns=("file", "index", "enabled", *lists))
+    )
     problems = [(file.path, file.error) for file in found.files] + [(path, one.warning) for path, _, one in entries]
-    for path, problem in problems:
-        if problem:
-            click.echo(printable(f"warning: {path}: {problem}"), err=True)
+    notes = (printable(f"warning: {path}: {problem}") for path, problem in problems if problem)
+    print_result(output, found, rows=rows, columns=("file", "index", "enabled", *lists), notes=notes)
 
 
 def _add_switch(verb: str) -> None:

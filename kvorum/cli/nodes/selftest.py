@@ -7,7 +7,8 @@ import rich_click as click
 from click.exceptions import Exit
 
 from kvorum.cli import live_names
-from kvorum.cli.output import local_time, output_option, print_json, print_table
+from kvorum.cli._printing import print_result
+from kvorum.cli.output import local_time, output_option, print_table
 from kvorum.cli.session import Session
 from kvorum.errors import NotFound, Unreachable
 from kvorum.upid import Upid
@@ -74,10 +75,7 @@ def selftest(
         if upid:
             client.tasks.wait(upid)  # raises the reason why the task wrote no report
         raise NotFound("this node has no self-test report", remedy="run 'kvorum selftest'")
-    if output == "json":
-        print_json(report)
-    else:
-        _print_report(report)
+    print_result(output, report, text=lambda: _print_report(report))
     if is_interrupted:
         raise click.Abort
     if report.result in ("failed", "interrupted"):

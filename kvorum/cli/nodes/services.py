@@ -6,7 +6,7 @@ import rich_click as click
 
 from kvorum.cli._printing import print_result
 from kvorum.cli.nodes.packages import node_option
-from kvorum.cli.output import output_option, print_json
+from kvorum.cli.output import output_option
 from kvorum.cli.session import Session
 from kvorum.errors import PASSING
 
@@ -60,8 +60,7 @@ def _add_action(action: str, summary: str) -> None:
                     error.remedy = f"check the result with 'kvorum task wait {upid}'"
                     raise
             time.sleep(0.5)
-        if output == "json":
-            print_json(task)
+        print_result(output, task)
         require_success(task)
         if output != "json":
             click.echo(f"{action} of {name} finished")

@@ -9,9 +9,10 @@ from click.core import ParameterSource
 from click.exceptions import Exit
 
 from kvorum.cli import live_names
+from kvorum.cli._printing import print_result
 from kvorum.cli.durations import parse_time
 from kvorum.cli.escaping import printable
-from kvorum.cli.output import Row, output_option, print_json, print_table, short
+from kvorum.cli.output import Row, output_option, print_table, short
 from kvorum.cli.session import Session
 from kvorum.errors import NotFound, Refused, Unreachable, Unsupported
 
@@ -84,10 +85,8 @@ def update(
     if refresh:
         _refresh(client, nodes)
     plans = client.updates.plan(nodes, options)
-    if output != "json":
-        _print_plan(plans)
-    elif dry_run:
-        print_json(plans)
+    if dry_run or output != "json":
+        print_result(output, plans, text=lambda: _print_plan(plans))
     if blockers := [f"{plan.name}: {one}" for plan in plans for one in plan.blockers]:
         raise Refused("the update cannot start" + (f": {'; '.join(blockers)}" if output == "json" else ""))
     if dry_run:
@@ -219,10 +218,7 @@ def _print_plan(plans: Sequence["NodeUpdatePlan"]) -> None:
 def _finish(client: "Client", latest: "ClusterUpdate", *, wait: bool, output: str, is_cancel: bool = False) -> None:
     if wait:
         latest = _follow(client, latest)
-    if output == "json":
-        print_json(latest)
-    else:
-        _print_status(latest)
+    print_result(output, latest, text=lambda: _print_status(latest))
     if latest.state == "failed" or (wait and latest.state != ("cancelled" if is_cancel else "finished")):
         raise Exit(1)
 

@@ -2,9 +2,10 @@
 
 import rich_click as click
 
+from kvorum.cli._printing import print_result
 from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.live_names import context_names
-from kvorum.cli.output import output_option, print_json, print_table
+from kvorum.cli.output import output_option
 from kvorum.errors import InvalidInput
 
 
@@ -49,13 +50,15 @@ def list_contexts(output: str) -> None:
         }
         for name, one in sorted(known.contexts.items())
     ]
-    if output == "json":
-        print_json(rows)
-        return
-    for row in rows:
-        row["context"] = f"{row['context']} *" if row["in_use"] else row["context"]
-        row["addresses"] = ",".join(map(str, row["addresses"])) if isinstance(row["addresses"], list) else ""
-    print_table(rows, columns=("context", "user", "shows", "addresses", "ends"))
+    shown = (
+        {
+            **row,
+            "context": f"{name} *" if row["in_use"] else name,
+            "addresses": ",".join(map(str, known.contexts[name].addresses)),
+        }
+        for name, row in zip(sorted(known.contexts), rows, strict=True)
+    )
+    print_result(output, rows, rows=shown, columns=("context", "user", "shows", "addresses", "ends"))
 
 
 @context.command()

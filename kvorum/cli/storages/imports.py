@@ -4,8 +4,9 @@ from pathlib import Path
 
 import rich_click as click
 
+from kvorum.cli._printing import print_result
 from kvorum.cli.arguments import parse_settings, wait_option
-from kvorum.cli.output import output_option, print_json
+from kvorum.cli.output import output_option
 from kvorum.cli.progress import finish
 from kvorum.cli.session import Session
 from kvorum.cli.storages.storage_disks import node_option
@@ -39,13 +40,12 @@ def pve(session: Session, directory: Path, nodes: tuple[str, ...], dry_run: bool
       kvorum import pve ./etc-pve --node pve1=n1 --dry-run
     """
     report = session.client.imports.pve(directory, node_names=parse_settings(nodes), dry_run=dry_run)
-    if output == "json":
-        print_json(report)
-    else:
-        for item in report.items:
-            click.echo(item.path + ("" if item.conflicts or item.errors or item.warnings else ": ok"))
-            parts = {"conflict": item.conflicts, "error": item.errors, "warning": item.warnings, "needs": item.needs}
-            click.echo("".join(f"  {label}: {line}\n" for label, lines in parts.items() for line in lines), nl=False)
+    lines = []
+    for item in report.items:
+        lines.append(item.path + ("" if item.conflicts or item.errors or item.warnings else ": ok"))
+        parts = {"conflict": item.conflicts, "error": item.errors, "warning": item.warnings, "needs": item.needs}
+        lines += [f"  {label}: {message}" for label, messages in parts.items() for message in messages]
+    print_result(output, report, lines=lines)
     if any(item.conflicts for item in report.items):
         raise Refused("nothing was imported", remedy="resolve the conflicts in the report")
     click.echo(f"{'Imported' if report.applied else 'Dry run: would import'} {len(report.paths)} files.", err=True)
