@@ -2,7 +2,7 @@
 
 import pkgutil
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from functools import cache
 from importlib import import_module
 from typing import Any
@@ -32,6 +32,7 @@ def rpc_operation(
     *,
     parameters: Mapping[str, Schema] | None = None,
     fields: Mapping[str, str] | None = None,
+    unsent: Collection[str] = (),
     result: Schema = NULL,
     respond: Callable[[Any], Value] | None = None,
     **more: Any,
@@ -39,19 +40,23 @@ def rpc_operation(
     """Define an operation that calls `rpc`, given as `Service/Method`.
 
     Each parameter sets the request field of the same name (with `_` for `-`), or the one that `fields` gives. A guest
-    path sets `name`, `node` is sent as `nodes/NAME`, and `digest` sets `expected_version`. `result` declares how
-    the response is converted (`gateway.schema.value_of`), unless `respond` does that.
+    path sets `name`, `node` is sent as `nodes/NAME`, and `digest` sets `expected_version`. The `unsent` parameters
+    are only validated. `result` declares how the response is converted (`gateway.schema.value_of`), unless `respond`
+    does that.
     """
     request_type = _request_types()[rpc]
     kind = match[1] if (match := _GUEST_PATH.match(path)) else ""
     schemas = {name: one for name, one in GUEST_PATH.items() if f"{{{name}}}" in path} | dict(parameters or {})
     renamed = {"digest": "expected_version", **(fields or {})}
-    targets = {name: renamed.get(name, name.replace("-", "_")) for name in schemas if not (kind and name in GUEST_PATH)}
+    sent = [name for name in schemas if name not in unsent and not (kind and name in GUEST_PATH)]
+    targets = {name: renamed.get(name, name.replace("-", "_")) for name in sent}
     unknown = set(targets.values()) - set(request_type.DESCRIPTOR.fields_by_name)
     assert not unknown, f"{method} {path}: {rpc} has no field {unknown}"
 
     async def handle(call: Call) -> Value:
-        values = {field: _field_value(call, name, schemas[name]) for name, field in targets.items() if call.has(name)}
+        values = {
+            field: _field_value(call, name, field, schemas[name]) for name, field in targets.items() if call.has(name)
+        }
         request = request_type(**values)
         response = await (ask_guest(call, kind, request) if kind else call.agent.ask(request))
         if respond is not None:
@@ -61,6 +66,7 @@ def rpc_operation(
         return None if result is NULL else value_of(result, response)
 
     place = HandlingNode.owner if kind else HandlingNode.named if "{node}" in path else HandlingNode.any
+    more.setdefault("place", place)
     return Operation(
         method=method,
         path=path,
@@ -69,7 +75,6 @@ def rpc_operation(
         rpc=rpc,
         parameters=schemas,
         result=result,
-        place=place,
         **more,
     )
 
@@ -91,10 +96,10 @@ async def ask_guest(
         raise no_such_guest(node, DIRECTORIES[kind], vmid) from None
 
 
-def _field_value(call: Call, name: str, schema: Schema) -> Value:
+def _field_value(call: Call, name: str, field: str, schema: Schema) -> Value:
     if name == "node":
         return node_resource(call.text(name))
-    if name == "digest":
+    if field == "expected_version":
         return version_of(call.text(name))
     return call.words(name) if schema.is_list else call.parameters[name]
 

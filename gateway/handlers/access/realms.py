@@ -3,7 +3,8 @@
 from gateway.call import Call
 from gateway.handlers.shared_parameters import TASK, digest_of, version_of
 from gateway.operation import Operation
-from gateway.schema import NULL, Schema, Value, flag, integer, many, record, text, words
+from gateway.rpc_operation import rpc_operation
+from gateway.schema import Schema, Value, flag, integer, many, record, text, words
 from kvorum.v1 import access_pb2, realm_pb2
 
 # Secrets are passed separately from the options, which users can read back.
@@ -67,11 +68,6 @@ async def change_realm(call: Call) -> Value:
         expected_version=version_of(call.text("digest")),
     )
     await call.agent.ask(request)
-    return None
-
-
-async def delete_realm(call: Call) -> Value:
-    await call.agent.ask(realm_pb2.DeleteRealmRequest(realm=call.text("realm")))
     return None
 
 
@@ -178,14 +174,12 @@ OPERATIONS = (
             "digest": text(optional=True, pattern="[0-9a-fA-F]{1,64}"),
         },
     ),
-    Operation(
-        method="DELETE",
-        path="/access/domains/{realm}",
-        summary="Remove a realm; its users are kept but disabled",
-        handler=delete_realm,
-        rpc="RealmService/DeleteRealm",
+    rpc_operation(
+        "DELETE",
+        "/access/domains/{realm}",
+        "RealmService/DeleteRealm",
+        "Remove a realm; its users are kept but disabled",
         parameters=_REALM,
-        result=NULL,
     ),
     Operation(
         method="POST",

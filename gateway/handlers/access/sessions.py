@@ -3,7 +3,8 @@
 from gateway.call import Call
 from gateway.handlers.shared_parameters import name_of
 from gateway.operation import Operation
-from gateway.schema import NULL, Value, flag, integer, many, record, text
+from gateway.rpc_operation import rpc_operation
+from gateway.schema import Value, flag, integer, many, record, text
 from kvorum.v1 import access_pb2 as pb
 
 
@@ -24,12 +25,6 @@ async def list_sessions(call: Call) -> Value:
             row |= {"session": one.id, "since": one.login_time.seconds}
         rows.append(row)
     return rows
-
-
-async def end_session(call: Call) -> Value:
-    request = pb.EndUserSessionRequest(user=call.text("userid"), session=call.text("session"))
-    await call.agent.ask(request)
-    return None
 
 
 OPERATIONS = (
@@ -54,13 +49,12 @@ OPERATIONS = (
             )
         ),
     ),
-    Operation(
-        method="DELETE",
-        path="/access/sessions/{userid}/{session}",
-        summary="Revoke a login session on all nodes",
-        handler=end_session,
-        rpc="AccessService/EndUserSession",
+    rpc_operation(
+        "DELETE",
+        "/access/sessions/{userid}/{session}",
+        "AccessService/EndUserSession",
+        "Revoke a login session on all nodes",
         parameters={"userid": text(max_length=64), "session": text(max_length=64)},
-        result=NULL,
+        fields={"userid": "user"},
     ),
 )

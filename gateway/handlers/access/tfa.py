@@ -3,7 +3,7 @@
 from gateway.call import Call
 from gateway.errors import ApiError, invalid_parameters
 from gateway.operation import Operation
-from gateway.schema import NULL, Schema, Value, flag, integer, many, record, text
+from gateway.schema import NULL, Schema, Value, flag, integer, many, record, text, value_of
 from kvorum.v1 import access_pb2 as pb
 
 _KINDS = ("totp", "u2f", "webauthn", "recovery", "yubico")
@@ -11,17 +11,17 @@ _KINDS = ("totp", "u2f", "webauthn", "recovery", "yubico")
 
 async def list_all(call: Call) -> Value:
     answer = await call.agent.ask(pb.ListAllSecondFactorsRequest())
-    return [{"userid": user.user, "entries": [_row(one) for one in user.factors]} for user in answer.users]
+    return [{"userid": user.user, "entries": [value_of(_ROW, one) for one in user.factors]} for user in answer.users]
 
 
 async def list_factors(call: Call) -> Value:
-    return [_row(one) for one in await _factors(call)]
+    return [value_of(_ROW, one) for one in await _factors(call)]
 
 
 async def show_factor(call: Call) -> Value:
     for one in await _factors(call):
         if one.id == call.text("id"):
-            return _row(one)
+            return value_of(_ROW, one)
     raise ApiError(404, f"no such second factor '{call.text('id')}' of {call.text('userid')}: it does not exist")
 
 
@@ -85,16 +85,6 @@ async def _factors(call: Call) -> list[pb.SecondFactor]:
     return list((await call.agent.ask(pb.ListSecondFactorsRequest(user=call.text("userid")))).factors)
 
 
-def _row(one: pb.SecondFactor) -> dict[str, Value]:
-    return {
-        "id": one.id,
-        "type": one.kind,
-        "description": one.description,
-        "created": one.created,
-        "enable": int(one.usable),
-    }
-
-
 _USER: dict[str, Schema] = {"userid": text("NAME@REALM", max_length=64)}
 _FACTOR_PATH: dict[str, Schema] = {**_USER, "id": text(max_length=80)}
 _PASSWORD: dict[str, Schema] = {
@@ -105,7 +95,13 @@ _PASSWORD: dict[str, Schema] = {
 }
 _DESCRIPTION = text(optional=True, max_length=255)
 _ROW = record(
-    {"id": text(), "type": text(choices=_KINDS), "description": text(), "created": integer(), "enable": flag()}
+    {
+        "id": text(),
+        "type": text(choices=_KINDS).source("kind"),
+        "description": text(),
+        "created": integer(),
+        "enable": flag().source("usable"),
+    }
 )
 _PATH = "/access/tfa/{userid}"
 

@@ -8,6 +8,7 @@ from gateway.call import Call
 from gateway.errors import ApiError
 from gateway.handlers.shared_parameters import DIGEST, SID, name_of
 from gateway.operation import Operation
+from gateway.rpc_operation import rpc_operation
 from gateway.schema import NULL, Schema, Value, flag, integer, many, record, text, words
 from kvorum.errors import InvalidInput
 from kvorum.v1 import guest_pb2
@@ -114,11 +115,6 @@ async def change_rule(call: Call) -> Value:
         else:
             raise InvalidInput(f"option '{name}' cannot be deleted", field="delete")
     await call.agent.ask(pb.ReplaceHaRuleRequest(rule=_changed_rule(call, before)))
-    return None
-
-
-async def remove_rule(call: Call) -> Value:
-    await call.agent.ask(pb.RemoveHaRuleRequest(id=call.text("rule")))
     return None
 
 
@@ -383,7 +379,8 @@ OPERATIONS = (
     _row("GET", "/rules/{rule}", show_rule, "Get an HA rule", "ListHaRules", result=_RULE, parameters={"rule": text()}),
     _row("PUT", "/rules/{rule}", change_rule, "Update an HA rule", "ReplaceHaRule", privileges="Sys.Audit on /", result=NULL,
          parameters={"rule": text(), "type": _RULE_TYPE, **_RULE_OPTIONS, "delete": words(optional=True), "digest": DIGEST}),
-    _row("DELETE", "/rules/{rule}", remove_rule, "Remove an HA rule", "RemoveHaRule", result=NULL, parameters={"rule": text()}),
+    rpc_operation("DELETE", "/cluster/ha/rules/{rule}", "HaService/RemoveHaRule", "Remove an HA rule",
+                  parameters={"rule": text()}, fields={"rule": "id"}),
     _row("GET", "/status/current", current, "Get the HA status of the quorum, manager, nodes and guests", "GetHaStatus",
          result=many(record({"id": text(), "type": text(), "node": text(), "status": text()}, is_open=True))),
     _row("GET", "/status/manager_status", manager_status, "Get the HA manager's state", "GetHaStatus",

@@ -22,7 +22,6 @@ OPERATIONS = (
         "VmService/GetCloudInit",
         "Show a generated cloud-init document",
         parameters={"type": text(choices=("user", "network", "meta"))},
-        result=text(),
-        respond=lambda response: response.document,
+        result=text().source("document"),
     ),
 )

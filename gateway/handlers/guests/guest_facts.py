@@ -37,8 +37,9 @@ OPERATIONS = (
         f"{_VM}/screenshot",
         "GuestFactsService/GetVmScreenshot",
         "Get an image of a running VM's display",
-        result=record({"png": text("Base64-encoded PNG file")}),
-        respond=lambda response: {"png": base64.b64encode(response.png).decode()},
+        result=record(
+            {"png": text("Base64-encoded PNG file").source("png", lambda png: base64.b64encode(png).decode())}
+        ),
     ),
     rpc_operation(
         "GET",

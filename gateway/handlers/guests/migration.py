@@ -67,21 +67,15 @@ async def migrate_all(call: Call) -> Value:
     return (await call.agent.ask(request)).task
 
 
-def _cpu_baseline(found: pb.GetCpuBaselineResponse) -> Value:
-    nodes: list[Value] = [
-        {
-            "node": one.name,
-            "model": one.model,
-            "level": one.level,
-            "extra": [*one.extra_features],
-            "problem": one.problem,
-        }
-        for one in found.nodes
-    ]
-    return {"level": found.level, "models": [*found.models], "features": [*found.features], "nodes": nodes}
-
-
-_NODE_CPU = record({"node": text(), "model": text(), "level": text(), "extra": many(text()), "problem": text()})
+_NODE_CPU = record(
+    {
+        "node": text().source("name"),
+        "model": text(),
+        "level": text(),
+        "extra": many(text()).source("extra_features"),
+        "problem": text(),
+    }
+)
 _LOCAL_DISKS = flag("Copy a running VM's disks that are not on shared storage", optional=True)
 _STORAGE_MAP = text("Storage for local volumes, or SOURCE:TARGET pairs", optional=True)
 _WORKERS = integer("Maximum concurrent migrations, within datacenter.cfg's limit", optional=True, minimum=1, maximum=64)
@@ -153,7 +147,6 @@ OPERATIONS = (
         "DrainService/GetCpuBaseline",
         "Get the CPU types that all nodes support",
         result=record({"level": text(), "models": many(text()), "features": many(text()), "nodes": many(_NODE_CPU)}),
-        respond=_cpu_baseline,
     ),
     Operation(
         method="POST",

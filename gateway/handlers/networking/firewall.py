@@ -7,7 +7,7 @@ from typing import Any
 from gateway.call import Call
 from gateway.handlers.shared_parameters import DIGEST, NODE, VMID, digest_of
 from gateway.operation import Handler, Operation, is_variable, variable
-from gateway.schema import NULL, Schema, Value, flag, integer, many, record, text, words
+from gateway.schema import NULL, Schema, Value, flag, integer, many, record, text, value_of, words
 from kvorum.config.sdn import zones_by_vnet
 from kvorum.firewall.document import Entry, FirewallFile
 from kvorum.firewall.macros import MACROS
@@ -53,13 +53,14 @@ _DELETE = words("Settings to remove", optional=True)
 _ROLLBACK = integer(
     "Undo the change after this many seconds unless it is confirmed", optional=True, minimum=0, maximum=3600
 )
+_HIDDEN_RULE = record({"section": text(), "pos": integer().source("position"), "by": integer().source("hidden_by")})
 _STATUS = record(
     {
         "active": flag(),
-        "datacenter": flag("The datacenter's firewall is on"),
+        "datacenter": flag("The datacenter's firewall is on").source("datacenter_enabled"),
         "unconfirmed": flag(),
         "problems": many(text()),
-        "hidden": many(record({"section": text(), "pos": integer(), "by": integer()}), "Rules that never apply"),
+        "hidden": many(_HIDDEN_RULE, "Rules that never apply").source("hidden_rules"),
     }
 )
 
@@ -261,13 +262,7 @@ async def _references(call: Call) -> Value:
 
 async def _status(call: Call) -> Value:
     found = await call.agent.ask(pb.GetFirewallStatusRequest(name=_scope(call).name))
-    return {
-        "active": int(found.active),
-        "datacenter": int(found.datacenter_enabled),
-        "unconfirmed": int(found.unconfirmed),
-        "problems": list(found.problems),
-        "hidden": [{"section": one.section, "pos": one.position, "by": one.hidden_by} for one in found.hidden_rules],
-    }
+    return value_of(_STATUS, found)
 
 
 async def _confirm(call: Call) -> Value:

@@ -147,14 +147,6 @@ async def _set_dns(call: Call) -> None:
     )
 
 
-async def _set_hosts(call: Call) -> None:
-    await call.agent.ask(
-        pb.UpdateHostsFileRequest(
-            node=node_resource(call.text("node")), data=call.text("data"), digest=call.text("digest")
-        )
-    )
-
-
 _NODE = "/nodes/{node}"
 _ALL, _ONE = f"{_NODE}/network", f"{_NODE}/network/{{iface}}"
 _IFACE = {**NODE_PATH, "iface": text("Interface name")}
@@ -189,10 +181,9 @@ OPERATIONS = (
     _on_node(method="PUT", path=f"{_NODE}/dns", summary="Set a node's DNS resolvers", handler=_set_dns,
              rpc="NetworkService/UpdateDns", parameters={**NODE_PATH, **_SERVERS, "search": _text("Search domains")}),
     rpc_operation("GET", f"{_NODE}/hosts", "NetworkService/GetHostsFile", "Get a node's hosts file",
-                  result=record({"data": text(), "digest": text()}),
-                  respond=lambda found: {"data": found.data, "digest": found.digest}),
-    _on_node(method="POST", path=f"{_NODE}/hosts", summary="Replace a node's hosts file", handler=_set_hosts,
-             rpc="NetworkService/UpdateHostsFile",
-             parameters={**NODE_PATH, "data": text("File content"), "digest": _text("Fail if the file has changed")}),
+                  result=record({"data": text(), "digest": text()})),
+    rpc_operation("POST", f"{_NODE}/hosts", "NetworkService/UpdateHostsFile", "Replace a node's hosts file",
+                  parameters={"data": text("File content"), "digest": _text("Fail if the file has changed")},
+                  fields={"digest": "digest"}),
 )
 # fmt: on

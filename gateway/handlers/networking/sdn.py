@@ -216,7 +216,7 @@ OPERATIONS = (
     rpc_operation("POST", "/cluster/sdn/rollback", "SdnService/RevertSdn", "Discard the pending SDN changes", parameters=_FINISH),
     rpc_operation("POST", "/cluster/sdn/lock", "SdnService/LockSdn", "Take the SDN lock",
                   parameters={"allow-pending": _flag("Lock even if there are pending changes")},
-                  result=text("Token"), respond=lambda response: response.lock_token),
+                  result=text("Token").source("lock_token")),
     rpc_operation("DELETE", "/cluster/sdn/lock", "SdnService/UnlockSdn", "Release the SDN lock",
                   parameters=_LOCK | {"force": _flag("Release it without the token")}),
     _operation(f"POST {_IPS}", "Reserve an address", _reserve, "ReserveSdnAddress", _ADDRESS),

@@ -1,19 +1,16 @@
 """`/cluster/acme` and node ACME routes: accounts and certificate orders. The agent implements the protocol."""
 
+from operator import attrgetter
+
 from gateway.call import Call
 from gateway.errors import invalid_parameters
-from gateway.handlers.nodes.certificates import node
-from gateway.handlers.shared_parameters import NODE_PATH, TASK
-from gateway.operation import HandlingNode, Operation
+from gateway.handlers.shared_parameters import TASK
+from gateway.operation import Operation
+from gateway.rpc_operation import rpc_operation
 from gateway.schema import Schema, Value, flag, many, record, text, words
 from kvorum.acme import ACCOUNT_NAME, DIRECTORIES
 from kvorum.errors import Unreachable
 from kvorum.v1 import acme_pb2 as pb
-
-
-async def accounts(call: Call) -> Value:
-    answer = await call.agent.ask(pb.ListAcmeAccountsRequest())
-    return [{"name": name} for name in answer.names]
 
 
 async def show_account(call: Call) -> Value:
@@ -21,27 +18,6 @@ async def show_account(call: Call) -> Value:
     account: dict[str, Value] = {"contact": [f"mailto:{address}" for address in answer.contact]}
     row: dict[str, Value] = {"directory": answer.directory, "location": answer.location, "account": account}
     return row | ({"tos": answer.tos_url} if answer.tos_url else {})
-
-
-async def register(call: Call) -> Value:
-    request = pb.CreateAcmeAccountRequest(
-        name=call.text("name"),
-        directory=call.text("directory"),
-        contact=call.words("contact"),
-        tos_url=call.text("tos_url"),
-        binding_id=call.text("eab-kid"),
-        binding_secret=call.text("eab-hmac-key"),
-    )
-    return (await call.agent.ask(request)).upid
-
-
-async def change_account(call: Call) -> Value:
-    request = pb.UpdateAcmeAccountRequest(name=call.text("name"), contact=call.words("contact"))
-    return (await call.agent.ask(request)).upid
-
-
-async def remove_account(call: Call) -> Value:
-    return (await call.agent.ask(pb.DeleteAcmeAccountRequest(name=call.text("name")))).upid
 
 
 async def directories(_call: Call) -> Value:
@@ -62,20 +38,6 @@ async def meta(call: Call) -> Value:
     }
 
 
-async def order(call: Call) -> Value:
-    request = pb.OrderCertificateRequest(node=node(call), force=call.flag("force"))
-    return (await call.agent.ask(request)).upid
-
-
-async def renew(call: Call) -> Value:
-    request = pb.RenewCertificateRequest(node=node(call), force=call.flag("force"))
-    return (await call.agent.ask(request)).upid
-
-
-async def revoke(call: Call) -> Value:
-    return (await call.agent.ask(pb.RevokeCertificateRequest(node=node(call)))).upid
-
-
 async def _directory(call: Call) -> pb.GetAcmeDirectoryResponse:
     request = pb.GetAcmeDirectoryRequest(directory=call.text("directory"))
     try:
@@ -88,6 +50,7 @@ async def _directory(call: Call) -> pb.GetAcmeDirectoryResponse:
     return answer
 
 
+_UPID = attrgetter("upid")
 _ACCOUNT = "/cluster/acme/account/{name}"
 _NAME: dict[str, Schema] = {"name": text("ACME account name", pattern=ACCOUNT_NAME)}
 _DIRECTORY = text("ACME directory URL (default: Let's Encrypt)", optional=True, max_length=1024)
@@ -96,20 +59,19 @@ _CERTIFICATE = "/nodes/{node}/certificates/acme/certificate"
 _CONTACT = words("Email addresses for notices from the CA")
 
 OPERATIONS = (
-    Operation(
-        method="GET", path="/cluster/acme/account", summary="List ACME accounts", handler=accounts,
-        rpc="AcmeService/ListAcmeAccounts",
-        result=many(record({"name": text()})),
+    rpc_operation(
+        "GET", "/cluster/acme/account", "AcmeService/ListAcmeAccounts", "List ACME accounts",
+        result=many(record({"name": text()})), respond=lambda response: [{"name": name} for name in response.names],
     ),
-    Operation(
-        method="POST", path="/cluster/acme/account", summary="Register an ACME account", handler=register,
-        rpc="AcmeService/CreateAcmeAccount", result=TASK,
+    rpc_operation(
+        "POST", "/cluster/acme/account", "AcmeService/CreateAcmeAccount", "Register an ACME account",
         parameters={
             "name": _NAME["name"].as_optional(), "contact": _CONTACT, "directory": _DIRECTORY,
             "tos_url": text("URL of the terms of service you accept", optional=True, max_length=1024),
             "eab-kid": text("External account binding: key ID", optional=True, max_length=1024),
             "eab-hmac-key": text("External account binding: HMAC key", optional=True, max_length=1024),
         },
+        fields={"eab-kid": "binding_id", "eab-hmac-key": "binding_secret"}, result=TASK, respond=_UPID,
     ),
     Operation(
         method="GET", path=_ACCOUNT, summary="Get an ACME account", handler=show_account, rpc="AcmeService/GetAcmeAccount",
@@ -117,14 +79,13 @@ OPERATIONS = (
         result=record({"directory": text(), "location": text(), "tos": text(optional=True),
                        "account": record({"contact": many(text())})}),
     ),
-    Operation(
-        method="PUT", path=_ACCOUNT, summary="Update an ACME account's contact addresses", handler=change_account,
-        rpc="AcmeService/UpdateAcmeAccount", parameters={**_NAME, "contact": _CONTACT}, result=TASK,
+    rpc_operation(
+        "PUT", _ACCOUNT, "AcmeService/UpdateAcmeAccount", "Update an ACME account's contact addresses",
+        parameters={**_NAME, "contact": _CONTACT}, result=TASK, respond=_UPID,
     ),
-    Operation(
-        method="DELETE", path=_ACCOUNT, summary="Delete an ACME account", handler=remove_account,
-        rpc="AcmeService/DeleteAcmeAccount",
-        parameters=_NAME, result=TASK,
+    rpc_operation(
+        "DELETE", _ACCOUNT, "AcmeService/DeleteAcmeAccount", "Delete an ACME account",
+        parameters=_NAME, result=TASK, respond=_UPID,
     ),
     Operation(
         method="GET", path="/cluster/acme/directories", summary="List the built-in ACME directories", handler=directories,
@@ -140,18 +101,16 @@ OPERATIONS = (
         result=record({"termsOfService": text(optional=True), "website": text(optional=True),
                        "externalAccountRequired": flag(), "caaIdentities": many(text())}),
     ),
-    Operation(
-        method="POST", path=_CERTIFICATE, summary="Order an ACME certificate for a node", handler=order,
-        rpc="AcmeService/OrderCertificate",
-        parameters={**NODE_PATH, "force": _FORCE}, place=HandlingNode.named, result=TASK,
+    rpc_operation(
+        "POST", _CERTIFICATE, "AcmeService/OrderCertificate", "Order an ACME certificate for a node",
+        parameters={"force": _FORCE}, result=TASK, respond=_UPID,
     ),
-    Operation(
-        method="PUT", path=_CERTIFICATE, summary="Renew a node's ACME certificate", handler=renew,
-        rpc="AcmeService/RenewCertificate",
-        parameters={**NODE_PATH, "force": _FORCE}, place=HandlingNode.named, result=TASK,
+    rpc_operation(
+        "PUT", _CERTIFICATE, "AcmeService/RenewCertificate", "Renew a node's ACME certificate",
+        parameters={"force": _FORCE}, result=TASK, respond=_UPID,
     ),
-    Operation(
-        method="DELETE", path=_CERTIFICATE, summary="Revoke a node's ACME certificate", handler=revoke,
-        rpc="AcmeService/RevokeCertificate", parameters=NODE_PATH, place=HandlingNode.named, result=TASK,
+    rpc_operation(
+        "DELETE", _CERTIFICATE, "AcmeService/RevokeCertificate", "Revoke a node's ACME certificate",
+        result=TASK, respond=_UPID,
     ),
 )  # fmt: skip

@@ -1,10 +1,8 @@
 """`/nodes/{node}/certificates`: list the gateway's certificates, and install or remove a custom one."""
 
 from gateway.call import Call
-from gateway.handlers.shared_parameters import NODE_PATH
-from gateway.operation import HandlingNode, Operation
+from gateway.rpc_operation import rpc_operation
 from gateway.schema import Value, flag, integer, many, record, text
-from kvorum.ids import node_resource
 from kvorum.v1 import certificate_pb2 as pb
 
 # Proxmox VE clients identify certificates by these file names.
@@ -16,11 +14,6 @@ FILES = {
 PEM_MAX = 262_144
 
 
-async def info(call: Call) -> Value:
-    answer = await call.agent.ask(pb.ListCertificatesRequest(node=node(call)))
-    return [_row(one) for one in answer.certificates]
-
-
 async def served_fingerprint(call: Call, node_name: str) -> Value:
     """Return the fingerprint of the certificate that a node (`nodes/NAME`) serves on port 8006."""
     request = pb.ListCertificatesRequest(node=node_name)
@@ -28,26 +21,6 @@ async def served_fingerprint(call: Call, node_name: str) -> Value:
     found = {one.kind: one for one in answer.certificates}
     served = found.get(pb.CERTIFICATE_KIND_OWN) or found.get(pb.CERTIFICATE_KIND_CLUSTER)
     return _row(served)["fingerprint"] if served else ""
-
-
-async def upload(call: Call) -> Value:
-    request = pb.SetCertificateRequest(
-        node=node(call),
-        certificate_chain=call.text("certificates"),
-        private_key=call.text("key"),
-        force=call.flag("force"),
-    )
-    answer = await call.agent.ask(request)
-    return _row(answer.certificate)
-
-
-async def remove(call: Call) -> Value:
-    await call.agent.ask(pb.DeleteCertificateRequest(node=node(call)))
-    return None
-
-
-def node(call: Call) -> str:
-    return node_resource(call.text("node"))
 
 
 def _row(one: pb.Certificate) -> dict[str, Value]:
@@ -79,24 +52,24 @@ MODIFY_PRIVILEGES = "Sys.Modify on /nodes/{node}"
 _RESTART = flag("Ignored: certificates are reloaded without a restart", optional=True)
 
 OPERATIONS = (
-    Operation(
-        method="GET", path="/nodes/{node}/certificates/info", summary="List a node's HTTPS certificates", handler=info,
-        rpc="CertificateService/ListCertificates", parameters=NODE_PATH, place=HandlingNode.named, result=many(_CERTIFICATE),
+    rpc_operation(
+        "GET", "/nodes/{node}/certificates/info", "CertificateService/ListCertificates", "List a node's HTTPS certificates",
+        result=many(_CERTIFICATE),
+        respond=lambda response: [_row(certificate) for certificate in response.certificates],
     ),
-    Operation(
-        method="POST", path="/nodes/{node}/certificates/custom", summary="Install a custom certificate", handler=upload,
-        rpc="CertificateService/SetCertificate", place=HandlingNode.named, result=_CERTIFICATE,
+    rpc_operation(
+        "POST", "/nodes/{node}/certificates/custom", "CertificateService/SetCertificate", "Install a custom certificate",
         parameters={
-            **NODE_PATH,
             "certificates": text("PEM chain: the node's certificate first, then each issuer in order", max_length=PEM_MAX),
             "key": text("PEM private key (default: the current custom certificate's key)", optional=True, max_length=PEM_MAX),
             "force": flag("Replace an existing custom certificate", optional=True),
             "restart": _RESTART,
         },
+        fields={"certificates": "certificate_chain", "key": "private_key"}, unsent=["restart"], result=_CERTIFICATE,
+        respond=lambda response: _row(response.certificate),
     ),
-    Operation(
-        method="DELETE", path="/nodes/{node}/certificates/custom", summary="Revert to the cluster-issued certificate",
-        handler=remove,
-        rpc="CertificateService/DeleteCertificate", parameters={**NODE_PATH, "restart": _RESTART}, place=HandlingNode.named,
+    rpc_operation(
+        "DELETE", "/nodes/{node}/certificates/custom", "CertificateService/DeleteCertificate",
+        "Revert to the cluster-issued certificate", parameters={"restart": _RESTART}, unsent=["restart"],
     ),
 )  # fmt: skip

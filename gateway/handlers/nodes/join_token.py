@@ -11,7 +11,6 @@ OPERATIONS = (
         "Create a single-use token for joining the cluster",
         parameters={"ttl": integer("Lifetime in seconds", default=3600, minimum=1, maximum=604800)},
         fields={"ttl": "ttl_seconds"},
-        result=record({"token": text(), "expire": integer("Unix time in seconds")}),
-        respond=lambda response: {"token": response.token, "expire": response.expire_time.seconds},
+        result=record({"token": text(), "expire": integer("Unix time in seconds").source("expire_time.seconds")}),
     ),
 )

@@ -37,13 +37,6 @@ async def _updates(call: Call) -> Value:
     ]
 
 
-async def _refresh(call: Call) -> Value:
-    request = pb.RefreshPackageListsRequest(
-        node=node_resource(call.text("node")), quiet=call.flag("quiet"), notify=call.flag("notify")
-    )
-    return (await call.agent.ask(request)).task
-
-
 def _versions(response: pb.ListPackageVersionsResponse) -> Value:
     running: dict[str, Value] = {"RunningKernel": response.running_kernel, "ManagerVersion": response.running_version}
     return [
@@ -92,18 +85,6 @@ def _repositories(response: pb.ListAptRepositoriesResponse) -> Value:
     }
 
 
-async def _change_repository(call: Call) -> Value:
-    request = pb.UpdateAptRepositoryRequest(
-        node=node_resource(call.text("node")),
-        path=call.text("path"),
-        index=call.integer("index"),
-        enabled=call.flag("enabled") if call.has("enabled") else None,
-        digest=call.text("digest"),
-    )
-    await call.agent.ask(request)
-    return None
-
-
 _PACKAGE: dict[str, Schema] = {
     **dict.fromkeys(("Package", "Title", "Description", "Origin", "Section", "Priority", "Arch"), text()),
     "Version": text("The version that apt would install"),
@@ -144,17 +125,17 @@ OPERATIONS = (
         rpc="SystemService/ListPackageUpdates", place=HandlingNode.named, result=many(record(_UPDATE)),
         parameters={**NODE_PATH, "all": flag("Also list packages that would be removed or held back", optional=True)},
     ),
-    Operation(
-        method="POST", path=f"{_APT}/update", summary="Refresh the package lists", handler=_refresh,
-        rpc="SystemService/RefreshPackageLists", place=HandlingNode.named, result=TASK,
-        parameters={**NODE_PATH, "quiet": flag("Leave apt's output out of the task log", optional=True),
+    rpc_operation(
+        "POST", f"{_APT}/update", "SystemService/RefreshPackageLists", "Refresh the package lists",
+        parameters={"quiet": flag("Leave apt's output out of the task log", optional=True),
                     "notify": flag("Send a notification if there are new updates", optional=True)},
+        result=TASK,
     ),
     rpc_operation(
         "GET", f"{_APT}/changelog", "SystemService/GetPackageChangelog", "Read a package's changelog",
         parameters={"name": text(max_length=240),
                     "version": text("Default: the one that apt would install", optional=True, max_length=200)},
-        fields={"name": "package"}, result=text(), respond=lambda response: response.text,
+        fields={"name": "package"}, result=text().source("text"),
     ),
     rpc_operation(
         "GET", f"{_APT}/versions", "SystemService/ListPackageVersions", "List the versions of important packages",
@@ -164,12 +145,12 @@ OPERATIONS = (
         "GET", f"{_APT}/repositories", "SystemService/ListAptRepositories", "List apt's repositories",
         result=record(_REPOSITORIES), respond=_repositories,
     ),
-    Operation(
-        method="POST", path=f"{_APT}/repositories", summary="Enable or disable a repository", handler=_change_repository,
-        rpc="SystemService/UpdateAptRepository", place=HandlingNode.named,
-        parameters={**NODE_PATH, "path": text("The repository's file", max_length=4096), "digest": _DIGEST,
+    rpc_operation(
+        "POST", f"{_APT}/repositories", "SystemService/UpdateAptRepository", "Enable or disable a repository",
+        parameters={"path": text("The repository's file", max_length=4096), "digest": _DIGEST,
                     "index": integer("Its position in the file, from 0", minimum=0, maximum=1 << 20),
                     "enabled": flag(optional=True)},
+        fields={"digest": "digest"},
     ),
     rpc_operation(
         "GET", "/nodes/{node}/reboot-required", "SystemService/GetRebootStatus", "Check whether a node needs a reboot",

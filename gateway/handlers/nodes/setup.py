@@ -119,17 +119,6 @@ async def state(call: Call) -> Value:
     return {"needed": int(answer.needed), "fingerprint": answer.fingerprint}
 
 
-def _host(host: setup_pb2.GetSetupHostResponse) -> Value:
-    return {
-        "name": host.name,
-        "addresses": [
-            {"address": one.address, "iface": one.interface, "dynamic": int(one.dynamic)} for one in host.addresses
-        ],
-        "time": host.time.seconds,
-        "guests": list(host.running_guests),
-    }
-
-
 _COMMON = {
     **{
         f"link{number}": text(f"This node's IP address on link {number}", optional=True, max_length=128)
@@ -157,12 +146,15 @@ OPERATIONS = (
         result=record(
             {
                 "name": text(),
-                "addresses": many(record({"address": text(), "iface": text(), "dynamic": flag("It may change")})),
-                "time": integer("Unix time in seconds"),
-                "guests": many(text("A guest that still runs from an earlier cluster, such as `vm:100`")),
+                "addresses": many(
+                    record({"address": text(), "iface": text().source("interface"), "dynamic": flag("It may change")})
+                ),
+                "time": integer("Unix time in seconds").source("time.seconds"),
+                "guests": many(text("A guest that still runs from an earlier cluster, such as `vm:100`")).source(
+                    "running_guests"
+                ),
             }
         ),
-        respond=_host,
     ),
     Operation(
         method="POST",

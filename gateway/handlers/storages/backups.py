@@ -191,8 +191,7 @@ OPERATIONS = (
         "Get the guest config in a backup",
         parameters={"volume": _VOLUME},
         fields={"volume": "archive"},
-        result=text(),
-        respond=lambda response: response.config,
+        result=text().source("config"),
     ),
     rpc_operation(
         "POST",

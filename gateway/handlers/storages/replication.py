@@ -91,10 +91,6 @@ async def read_log(call: Call) -> Value:
     return rows[call.integer("start") :][: call.integer("limit") or None]
 
 
-async def run(call: Call) -> Value:
-    return (await call.agent.ask(pb.RunReplicationJobRequest(id=call.text("id")))).task
-
-
 _JOBS, _ON_NODE, _RPC = "/cluster/replication", "/nodes/{node}/replication", "ReplicationService"
 _ID = {"id": text("Job ID: GUEST-NUMBER", pattern=JOB_ID, max_length=19)}
 _NODE = {"node": GUEST_PATH["node"]}
@@ -205,13 +201,13 @@ OPERATIONS = (
         result=many(record({"n": integer(), "t": text()})),
         place=HandlingNode.owner,
     ),
-    Operation(
-        method="POST",
-        path=f"{_ON_NODE}/{{id}}/schedule_now",
-        summary="Run a replication job now",
-        handler=run,
-        rpc=f"{_RPC}/RunReplicationJob",
+    rpc_operation(
+        "POST",
+        f"{_ON_NODE}/{{id}}/schedule_now",
+        f"{_RPC}/RunReplicationJob",
+        "Run a replication job now",
         parameters={**_NODE, **_ID},
+        unsent=["node"],
         result=TASK,
         place=HandlingNode.owner,
     ),

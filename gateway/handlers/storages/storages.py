@@ -7,7 +7,8 @@ from gateway.handlers.shared_parameters import DIGEST, STORAGE, digest_of, versi
 from gateway.operation import Operation
 from gateway.option_schemas import DEFINITIONS, option_schema
 from gateway.parameters import as_settings
-from gateway.schema import NULL, Schema, Value, many, record, text, words
+from gateway.rpc_operation import rpc_operation
+from gateway.schema import Schema, Value, many, record, text, words
 from kvorum.config.options import Option
 from kvorum.config.options.storage import STORAGE_SCHEMAS, STORAGE_SECRETS, UNSUPPORTED_TYPES
 from kvorum.v1 import storage_pb2 as pb
@@ -42,11 +43,6 @@ async def change(call: Call) -> Value:
     )
     answer = await call.agent.ask(request)
     return {"storage": answer.storage.storage, "type": answer.storage.type}
-
-
-async def delete(call: Call) -> Value:
-    await call.agent.ask(pb.DeleteStorageRequest(storage=call.text("storage")))
-    return None
 
 
 async def list_types(_call: Call) -> Value:
@@ -145,13 +141,8 @@ OPERATIONS = (
                     "digest": DIGEST},
         result=_CHANGED,
     ),
-    Operation(
-        method="DELETE",
-        path="/storage/{storage}",
-        summary="Remove a storage from the configuration, keeping its data",
-        handler=delete,
-        rpc="StorageService/DeleteStorage",
-        parameters={"storage": STORAGE},
-        result=NULL,
+    rpc_operation(
+        "DELETE", "/storage/{storage}", "StorageService/DeleteStorage",
+        "Remove a storage from the configuration, keeping its data", parameters={"storage": STORAGE},
     ),
 )  # fmt: skip
