@@ -72,6 +72,21 @@ nav:
       - reference/storage-options.md
       - reference/backup-options.md
       - reference/datacenter-options.md
+      - Details and limits:
+          - reference/limits-guests.md
+          - reference/limits-storage.md
+          - reference/limits-backup.md
+          - reference/limits-network.md
+          - reference/limits-firewall.md
+          - reference/limits-cluster.md
+          - reference/limits-ha.md
+          - reference/limits-access.md
+          - reference/limits-monitoring.md
+          - reference/limits-web-ui.md
+      - reference/privileges.md
+      - reference/rest-routes.md
+      - reference/host.md
+      - reference/answer-file.md
       - reference/python.md
       - glossary.md
       - Upgrade notes:

@@ -21,7 +21,7 @@ from support.gateway_agent import FakeAgent, Front, front
 from support.gateway_rights import Way, admission, ask, gate, is_let_in, name, prepare, principal, sample
 
 CLIENT = "permissions"
-MANUAL = Path(__file__).parents[2] / "docs/operating/access.md"
+MANUAL = Path(__file__).parents[2] / "docs/reference/privileges.md"
 _ROOTS = ("/", "/access", "/mapping", "/nodes", "/pool", "/sdn", "/storage", "/vms")
 
 

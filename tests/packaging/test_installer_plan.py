@@ -40,7 +40,7 @@ def test_the_manuals_example_is_valid():
 
 
 def test_the_manual_names_every_key():
-    spans = set(manual.inline((manual.ROOT / "docs/operating/installer.md").read_text()))
+    spans = set(manual.inline((manual.ROOT / "docs/reference/answer-file.md").read_text()))
     keys = [*answers.KEYS, *answers.IGNORED]
     assert [key for key in keys if not {name := key.partition(".")[2], f"{name}.PROPERTY"} & spans] == []
 
