@@ -11,8 +11,6 @@ from the parent snapshot's.
 """
 
 import re
-import sys
-from array import array
 from collections.abc import Mapping
 from pathlib import PurePosixPath
 
@@ -21,12 +19,11 @@ import msgspec
 from agent.backup.vma import DEVICE_MAX, damaged
 from kvorum.errors import Unsupported
 
-# Equal to the granularity of dirty bitmaps.
-SEGMENT_BYTES = 4 << 20
-GROUP_SEGMENTS = 1024
-CONFIG, DISKS, VOLUMES, MANIFEST = "config", "disks", "volumes", "backup.json"
-# The map entry of a segment that is all zeros and has no file.
-HOLE = 0
+from .segments import SEGMENT_BYTES, map_name, segment_count
+
+CONFIG = "config"
+VOLUMES = "volumes"
+MANIFEST = "backup.json"
 VERSION = 1
 
 
@@ -68,41 +65,6 @@ def parse_manifest(files: Mapping[str, bytes]) -> Manifest:
         if not 0 < disk.size <= DEVICE_MAX or len(files.get(map_name(device), b"")) != 4 * segment_count(disk.size):
             raise damaged(f"the size of {device} does not match its map")
     return manifest
-
-
-def map_name(device: str) -> str:
-    return f"{device}.map"
-
-
-def segment_count(size_bytes: int) -> int:
-    return -(-size_bytes // SEGMENT_BYTES)
-
-
-def segment_length(size_bytes: int, number: int) -> int:
-    return min(SEGMENT_BYTES, size_bytes - number * SEGMENT_BYTES)
-
-
-def group_name(group: int) -> str:
-    return f"{group:05}"
-
-
-def segment_name(number: int) -> str:
-    return f"{number:08}"
-
-
-def segment_path(device: str, number: int) -> str:
-    return f"{DISKS}/{device}/{group_name(number // GROUP_SEGMENTS)}/{segment_name(number)}"
-
-
-def decode_map(data: bytes) -> "array[int]":
-    times = array("I", data)
-    if sys.byteorder == "big":
-        times.byteswap()
-    return times
-
-
-def encode_map(times: "array[int]") -> bytes:
-    return decode_map(times.tobytes()).tobytes()
 
 
 def escape_pattern(path: str) -> str:

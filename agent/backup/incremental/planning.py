@@ -13,7 +13,7 @@ from agent.guests.disk_config import Disk, is_owned
 from kvorum.config.options import is_enabled
 from kvorum.ids import Vmid
 
-from . import layout
+from . import layout, segments
 
 _DAY_S = 86_400
 
@@ -78,8 +78,8 @@ def why_full(disk: DiskState, before: layout.Disk | None, token: str | None, *, 
 def next_map(previous: bytes | None, dirty: bytes, size: int, time: int) -> "array[int]":
     """Return the map in which the dirty segments, or all without a previous map, have the new time."""
     if previous is None:
-        return array("I", [time]) * layout.segment_count(size)
-    return array("I", (time if flag else old for old, flag in zip(layout.decode_map(previous), dirty, strict=True)))
+        return array("I", [time]) * segments.segment_count(size)
+    return array("I", (time if flag else old for old, flag in zip(segments.decode_map(previous), dirty, strict=True)))
 
 
 def unchanged_segments(maps: Mapping[str, "array[int]"], time: int) -> list[tuple[str, int]]:
@@ -88,5 +88,5 @@ def unchanged_segments(maps: Mapping[str, "array[int]"], time: int) -> list[tupl
         (device, number)
         for device, times in maps.items()
         for number, one in enumerate(times)
-        if one not in (time, layout.HOLE)
+        if one not in (time, segments.HOLE)
     ]

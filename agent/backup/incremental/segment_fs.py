@@ -16,8 +16,9 @@ from fuse import FUSE, FuseOSError, Operations
 
 from agent.host.disk_io import FileDisk, NbdDisk
 
-from . import layout
-from .layout import CONFIG, DISKS, GROUP_SEGMENTS, HOLE, SEGMENT_BYTES
+from . import segments
+from .layout import CONFIG
+from .segments import DISKS, GROUP_SEGMENTS, HOLE, SEGMENT_BYTES
 
 # restic reads two files at a time.
 _BUFFERS = 3
@@ -30,7 +31,7 @@ class MappedDisk:
     times: "array[int]"
 
     def read(self, number: int) -> bytearray:
-        data = bytearray(layout.segment_length(self.size, number))
+        data = bytearray(segments.segment_length(self.size, number))
         self.disk.read(number * SEGMENT_BYTES, memoryview(data))
         return data
 
@@ -68,7 +69,7 @@ class SegmentFs(Operations):  # type: ignore[misc]
                 size = len(self._files[name])
             case [top, device, _, name] if top == DISKS and device in self._disks and name.isdigit():
                 disk = self._disks[device]
-                size, time = layout.segment_length(disk.size, int(name)), disk.times[int(name)]
+                size, time = segments.segment_length(disk.size, int(name)), disk.times[int(name)]
             case _:
                 self._require_directory(path)
                 # Constant times and inode numbers let restic reuse the parent's directories.
@@ -91,11 +92,11 @@ class SegmentFs(Operations):  # type: ignore[misc]
             case [_, device]:
                 times = self._disks[device].times
                 starts = range(0, len(times), GROUP_SEGMENTS)
-                return [layout.group_name(n) for n, at in enumerate(starts) if any(times[at : at + GROUP_SEGMENTS])]
+                return [segments.group_name(n) for n, at in enumerate(starts) if any(times[at : at + GROUP_SEGMENTS])]
             case [_, device, group]:
                 first = int(group) * GROUP_SEGMENTS
                 times = self._disks[device].times[first : first + GROUP_SEGMENTS]
-                return [layout.segment_name(number) for number, time in enumerate(times, first) if time != HOLE]
+                return [segments.segment_name(number) for number, time in enumerate(times, first) if time != HOLE]
         raise FuseOSError(errno.ENOTDIR)
 
     def read(self, path: str, size: int, offset: int, _handle: int) -> bytes:

@@ -26,7 +26,7 @@ from kvorum.config.backup import BackupOptions
 from kvorum.errors import KvorumError
 from kvorum.ids import Volid, parse_volid
 
-from . import layout
+from . import layout, segments
 
 Summary = Mapping[str, int]
 
@@ -45,7 +45,7 @@ class Tree:
     async def read_disk(self, device: str, target: Address | None, bytes_per_s: int = 0) -> None:
         """Write a disk to a new volume, or without `target` only check it."""
         arguments = {"config": self.config, "device": device, "target": target, "bytes_per_s": bytes_per_s}
-        source = await self.driver.reader(self.snapshot, f"/{layout.DISKS}/{device}")
+        source = await self.driver.reader(self.snapshot, f"/{segments.DISKS}/{device}")
         await run_pipeline([source, self.space.segment_worker("unpack_segments", **arguments)])
 
     async def verify(self) -> None:

@@ -19,7 +19,7 @@ from agent.hypervisors.capabilities import BitmapId, DirtyBitmaps, TrackedDisk
 from kvorum.config.sizes import MIB
 from kvorum.errors import CommandFailed, KvorumError
 
-from . import layout, planning
+from . import layout, planning, segments
 from .tree import NewTree, Summary, Tree, write_files
 
 _BITMAP = "bitmap"
@@ -86,7 +86,7 @@ async def write(
         samples = []
         dirty = {}
         records, maps = _plan(sources, parent, dirty, now_s)
-    encoded = {layout.map_name(device): layout.encode_map(times) for device, times in maps.items()}
+    encoded = {segments.map_name(device): segments.encode_map(times) for device, times in maps.items()}
     write_files(
         config := space.new_directory("config"), {**files, **encoded}, layout.Manifest(time=now_s, disks=records)
     )
@@ -132,7 +132,7 @@ def _plan(
         previous = None
         if parent and one.disk.key in dirty:
             full_time = parent.manifest.disks[device].full_time
-            previous = parent.files[layout.map_name(device)]
+            previous = parent.files[segments.map_name(device)]
         records[device] = layout.Disk(one.size, one.disk.volume, full_time)
         maps[device] = planning.next_map(previous, dirty.get(one.disk.key, b""), one.size, now_s)
     return records, maps
@@ -180,6 +180,6 @@ async def _samples(
     if not count or not (unchanged := planning.unchanged_segments(maps, now_s)):
         return []
     chosen = random.SystemRandom().sample(unchanged, min(count, len(unchanged)))
-    staged = await parent.stage(layout.segment_path(*one) for one in chosen)
+    staged = await parent.stage(segments.segment_path(*one) for one in chosen)
     parent.space.handle.log(f"comparing {len(chosen)} unchanged segments with {parent.snapshot.name}")
-    return [(*one, str(staged / layout.segment_path(*one))) for one in chosen]
+    return [(*one, str(staged / segments.segment_path(*one))) for one in chosen]

@@ -3,6 +3,7 @@
 They follow the conventions of `agent.backup.worker`. `config` is a directory with the files of a snapshot's `config`.
 """
 
+import asyncio
 import os
 import sys
 import tarfile
@@ -17,10 +18,11 @@ from agent.backup.tar_stream import forget_members
 from agent.backup.worker import FAILED, READY, WARNING, Address, Meter, open_disk, run_action
 from agent.host.commands import run_blocking
 from agent.host.disk_io import FileDisk, NbdDisk
+from agent.host.pipeline import run_pipeline
 from kvorum.errors import KvorumError
 
-from . import image_server, layout
-from .layout import HOLE, SEGMENT_BYTES
+from . import image_server, layout, segments
+from .segments import HOLE, SEGMENT_BYTES
 
 _MOUNT_LIMIT_S = 20 * 86_400
 _ZEROS = bytes(vma.CLUSTER)
@@ -55,7 +57,7 @@ def serve_segments(
     total = pending = count = unchanged = done = 0
     for device, address in disks.items():
         size = manifest.disks[device].size
-        times = layout.decode_map(files[layout.map_name(device)])
+        times = segments.decode_map(files[segments.map_name(device)])
         mapped[device] = disk = segment_fs.MappedDisk(open_disk(address), size, times)
         if disk.disk.size != size:
             raise OSError(f"{device} has {disk.disk.size} bytes instead of {size}")
@@ -64,7 +66,7 @@ def serve_segments(
             where = f"{device.removeprefix('drive-')} differs from its last backup at byte {wrong[0] * SEGMENT_BYTES}"
             _report(WARNING, f"{where} although the VM did not write there; reading it in full")
         for number in range(len(times)):
-            length = layout.segment_length(size, number)
+            length = segments.segment_length(size, number)
             if wrong or times[number] == manifest.time:
                 times[number] = HOLE if disk.disk.is_hole(number * SEGMENT_BYTES, length) else manifest.time
                 meter.add(0)
@@ -74,7 +76,7 @@ def serve_segments(
                 pending = pending + length * is_new
                 count = count + 1
                 unchanged = unchanged + (not is_new)
-        files[layout.map_name(device)] = layout.encode_map(times)
+        files[segments.map_name(device)] = segments.encode_map(times)
 
     def on_read(length: int) -> None:
         nonlocal done
@@ -96,7 +98,7 @@ def unpack_segments(config: str, device: str, target: Address | None = None, byt
     (manifest, files) = _load(config)
     meter = Meter(bytes_per_s)
     size = manifest.disks[device].size
-    times = layout.decode_map(files[layout.map_name(device)])
+    times = segments.decode_map(files[segments.map_name(device)])
     disk = open_disk(target, is_writable=True) if target else None
     if disk and disk.size < size:
         raise OSError(f"the volume for {device} is too small")
@@ -112,7 +114,7 @@ def unpack_segments(config: str, device: str, target: Address | None = None, byt
             content = archive.extractfile(member)
             if not 0 <= number < len(times) or times[number] == HOLE or content is None:
                 raise vma.damaged(f"{device} has an unexpected segment {number}")
-            if member.size != layout.segment_length(size, number):
+            if member.size != segments.segment_length(size, number):
                 raise vma.damaged(f"segment {number} of {device} has the wrong size")
             if disk:
                 _write_sparse(disk, number * SEGMENT_BYTES, content)
@@ -155,17 +157,18 @@ def serve_images(config: str, mount: Sequence[str], snapshot: str, socket: str, 
     threading.Thread(target=run_restic, daemon=True).start()
     while not Path(snapshot).parent.exists():
         time.sleep(0.05)
-    (manifest, files) = _load(config)
-    root = os.open(snapshot, os.O_DIRECTORY)
-    images = {
-        device: image_server.Image(root, device, disk.size, layout.decode_map(files[layout.map_name(device)]))
-        for device, disk in manifest.disks.items()
-    }
-    os.umask(0o177)
-    server = image_server.listen(socket, images, lambda text: _report(FAILED, text))
-    os.chown(socket, owner, -1, follow_symlinks=False)
-    _report(READY, os.getpid())
-    server.serve_forever()
+    manifest, _ = _load(config)
+    # The open directory stays valid if the snapshot's tags and ID change.
+    root = f"/proc/{os.getpid()}/fd/{os.open(snapshot, os.O_DIRECTORY)}"
+    sizes = {device: disk.size for device, disk in manifest.disks.items()}
+
+    def pass_on(line: str) -> bool:
+        if is_report := line.startswith((READY, FAILED)):
+            _report("", line)
+        return is_report
+
+    server = image_server.stage(socket, owner, snapshot=root, config=config, sizes=sizes, on_line=pass_on)
+    asyncio.run(run_pipeline([server], stall_s=_MOUNT_LIMIT_S))
 
 
 if __name__ == "__main__":

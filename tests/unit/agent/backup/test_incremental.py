@@ -1,9 +1,7 @@
 """The decisions and formats of incremental backups."""
 
-import os
+import json
 import random
-import subprocess
-import threading
 from array import array
 from pathlib import Path, PurePosixPath
 from types import SimpleNamespace
@@ -12,16 +10,18 @@ import msgspec
 import pytest
 
 from agent.backup.copies import plan_copy
-from agent.backup.incremental import image_server, layout, planning
+from agent.backup.incremental import image_server, layout, planning, segments
 from agent.backup.incremental.container import Volume, exclude_patterns
-from agent.backup.incremental.layout import HOLE, SEGMENT_BYTES
+from agent.backup.incremental.segments import HOLE, SEGMENT_BYTES
+from agent.backup.servers import serving
 from agent.backup.storage_jobs import runners
 from agent.backup.vm_files.appliance import place_of
 from agent.guests.disk_config import parse_disk
+from agent.host.commands import run
 from agent.hypervisors.capabilities import BITMAP_GRANULARITY
 from agent.storage.driver import VolumeInfo
 from kvorum.config.backup import check_jobs
-from kvorum.errors import InvalidInput, Unsupported
+from kvorum.errors import CommandFailed, InvalidInput, Unsupported
 
 DAY = 86_400
 NOW = 1000 * DAY
@@ -77,7 +77,7 @@ def test_exactly_the_dirty_segments_get_the_new_time(seed):
     rng = random.Random(seed)
     old = [rng.choice([HOLE, 5, 6]) for _ in range(rng.randint(1, 50))]
     dirty, size = bytes(rng.getrandbits(1) for _ in old), len(old) * SEGMENT_BYTES - rng.randrange(SEGMENT_BYTES)
-    new = planning.next_map(layout.encode_map(array("I", old)), dirty, size, 7)
+    new = planning.next_map(segments.encode_map(array("I", old)), dirty, size, 7)
     assert [*new] == [7 if flag else time for time, flag in zip(old, dirty, strict=True)]
     assert planning.unchanged_segments({"d": new}, 7) == [
         ("d", n) for n, time in enumerate(old) if time and not dirty[n]
@@ -105,30 +105,27 @@ def test_an_invalid_manifest_is_refused(changes, error):
         parse(**changes)
 
 
-def test_qemu_reads_the_segments_and_holes_of_a_snapshot(tmp_path):
-    rng, size, errors = random.Random(1), 3 * SEGMENT_BYTES + 512, []
-    segments = {0: rng.randbytes(SEGMENT_BYTES), 2: rng.randbytes(SEGMENT_BYTES), 3: rng.randbytes(512)}
-    for number, data in segments.items():
-        (path := tmp_path / layout.segment_path("d", number)).parent.mkdir(parents=True, exist_ok=True)
+async def test_qemu_reads_the_segments_and_holes_of_a_snapshot(tmp_path):
+    rng = random.Random(1)
+    parts = {0: rng.randbytes(SEGMENT_BYTES), 2: rng.randbytes(SEGMENT_BYTES), 3: rng.randbytes(512)}
+    for number, data in parts.items():
+        (path := tmp_path / segments.segment_path("d", number)).parent.mkdir(parents=True, exist_ok=True)
         path.write_bytes(data)
-    root = os.open(tmp_path, os.O_DIRECTORY)
-    image = image_server.Image(root, "d", size, array("I", [5, HOLE, 5, 6]))
-    with image_server.listen(str(tmp_path / "nbd"), {"d": image}, errors.append) as server:
-        threading.Thread(target=server.serve_forever, args=[0.01]).start()
-        try:
-            source, copy = f"nbd+unix:///d?socket={tmp_path}/nbd", tmp_path / "copy"
-            subprocess.run(["qemu-img", "convert", "-f", "raw", source, copy], check=True)
-            assert copy.read_bytes() == segments[0] + bytes(SEGMENT_BYTES) + segments[2] + segments[3]
-            extents = msgspec.json.decode(
-                subprocess.check_output(["qemu-img", "map", "--output=json", "-f", "raw", source])
-            )
-            assert [one["start"] for one in extents if one["zero"]] == [SEGMENT_BYTES]
-            path.write_bytes(b"short")
-            assert subprocess.run(["qemu-img", "convert", "-f", "raw", source, copy], check=False).returncode
-            assert "truncated" in errors[0]
-        finally:
-            server.shutdown()
-            os.close(root)
+    (tmp_path / "d.map").write_bytes(segments.encode_map(array("I", [5, HOLE, 5, 6])))
+    sizes = {"d": 3 * SEGMENT_BYTES + 512}
+    here = str(tmp_path)
+    stage = image_server.stage(f"{here}/nbd", 0, snapshot=here, config=here, sizes=sizes, on_line=lambda _: False)
+    async with serving(stage) as server:
+        assert (tmp_path / "nbd").stat().st_mode & 0o777 == 0o600
+        source = f"nbd+unix:///d?socket={tmp_path}/nbd"
+        convert = ["qemu-img", "convert", "-f", "raw", source, tmp_path / "copy"]
+        await run(convert, timeout_s=60)
+        assert (tmp_path / "copy").read_bytes() == parts[0] + bytes(SEGMENT_BYTES) + parts[2] + parts[3]
+        extents = json.loads((await run(["qemu-img", "map", "--output=json", "-f", "raw", source], timeout_s=60)).text)
+        assert [extent["start"] for extent in extents if extent["zero"]] == [SEGMENT_BYTES]
+        path.write_bytes(b"short")
+        with pytest.raises(CommandFailed, match="truncated"):
+            await server.guard(run(convert, timeout_s=60))
 
 
 def test_excluded_paths_stay_inside_the_volumes():

@@ -2,10 +2,12 @@
 
 import errno
 import random
+import signal
 import socket
 import subprocess
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import closing, contextmanager
 
 import pytest
@@ -80,7 +82,7 @@ def test_server_errors_are_os_errors(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("greeting", "expected"), [(b"", errno.ETIMEDOUT), (b'{"QMP": {"version": {}}}', errno.EPROTO)]
+    ("greeting", "expected"), [(b"", errno.ETIMEDOUT), (b'{"QMP": {"version": {}}}' * 20, errno.EPROTO)]
 )
 def test_a_silent_or_foreign_server_is_refused(tmp_path, greeting, expected):
     accepted = []
@@ -98,3 +100,15 @@ def test_a_silent_or_foreign_server_is_refused(tmp_path, greeting, expected):
         thread.join()
         accepted[0].close()
     assert (errno.ETIMEDOUT if isinstance(caught.value, TimeoutError) else caught.value.errno) == expected
+
+
+def test_closing_ends_another_threads_read(tmp_path):
+    with exported(tmp_path) as (path, server), ThreadPoolExecutor(1) as pool:
+        disk = NbdDisk(path, "d")
+        server.send_signal(signal.SIGSTOP)
+        reading = pool.submit(content, disk)
+        assert not wait([reading], timeout=0.2).done
+        disk.close()
+        with pytest.raises(ConnectionError):
+            reading.result(10)
+        disk.close()
