@@ -35,6 +35,7 @@ from lab import (
     syscalls,
     watchdog_control,
 )
+from lab.faults import install as install_faults
 from lab.images import provide
 from lab.layout import BASE, LabLayout, parse_node
 from lab.locks import file_lock
@@ -98,12 +99,14 @@ class Lab:
         join: bool = True,
         images: bool = True,
         witness: bool = False,
+        faults: bool = False,
         progress: Progress | None = None,
     ) -> None:
         """Create and boot the nodes.
 
-        `join` forms a cluster, `witness` makes the last node a witness, and `images` installs the test guest images. An
-        incomplete or crashed lab of the same name is removed first. Raises AlreadyExists if the lab is running.
+        `join` forms a cluster, `witness` makes the last node a witness, and `images` installs the test guest images.
+        `faults` enables `Node.faults`. An incomplete or crashed lab of the same name is removed first.
+        Raises AlreadyExists if the lab is running.
         """
         log = _timed(progress or (lambda _: None))
         requirements.check()
@@ -116,7 +119,7 @@ class Lab:
                     f"lab {self.layout.name!r} is already up", remedy="take it down first, or choose another --name"
                 )
             self._destroy()
-            self._make(nodes)
+            self._make(nodes, has_faults=faults)
             log(f"{nodes} nodes powered on")
             for node in self.nodes:
                 node.wait_ready(["libvirtd"])
@@ -138,13 +141,15 @@ class Lab:
     def leftovers(self) -> list[leftovers.Leftover]:
         return leftovers.find(self.layout)
 
-    def _make(self, nodes: int) -> None:
+    def _make(self, nodes: int, *, has_faults: bool) -> None:
         self.layout.shared.mkdir(parents=True)
         self._write_state(LabState(nodes=nodes, is_whole=False))
         self.switch.create()
         for node in self.nodes:
             boot.install(node.layout)
             capabilities.install(node.layout)
+        if has_faults:
+            install_faults([node.layout for node in self.nodes])
         watchdog_control.ensure(self.layout)
         for batch, is_last in _batches(self.nodes):
             booting = [boot.NodeBoot(node.layout, switch_pid=self.switch.pid) for node in batch]

@@ -17,6 +17,7 @@ from typing import Any
 
 from kvorum.errors import CommandFailed, InvalidInput, NotFound, Refused, Timeout, Unreachable
 from lab import boot, cgroups, force_kill, processes, relay, watchdog_control
+from lab.faults import Faults
 from lab.layout import INIT_SOCKET, NodeLayout
 from lab.locks import file_lock
 from lab.switch import Switch
@@ -28,6 +29,7 @@ _CRASH_LOOP_STARTS = 5
 class Node:
     def __init__(self, layout: NodeLayout) -> None:
         self.layout = layout
+        self.faults = Faults(layout)
 
     @property
     def name(self) -> str:
