@@ -61,6 +61,8 @@ UNAPPLIED_SCAN_ENTRIES = 256
 UNAPPLIED_SCAN_BYTES = 8192
 # Interval between write attempts while the disk is full.
 SPACE_RETRY_S = 1.0
+# How long the status names a follower that had lost entries.
+LOST_ENTRIES_S = 3600.0
 
 
 class Command(msgspec.Struct, frozen=True):
@@ -83,21 +85,23 @@ class Consensus(Reads):
         self._may_wait = around.may_wait
         # When the current batching window opened, or None if no batch is being held.
         self._batch_started_at: float | None = None
-        self._writing: SnapshotMeta | None = None
+        # Writes the captured snapshot, once the log has synced the entries that it covers.
+        self._write_snapshot: Callable[[], None] | None = None
         # Log bytes that the last compaction kept beyond the usual amount. They do not count towards the next snapshot.
         self._uncut_bytes = 0
         self._written: deque[Exception | None] = deque()
         self._no_snapshot_before = float("-inf")
         self._is_cut_off = False
         self._look_again_at = float("-inf")
-        # The current disk-full error, if any, and the time of the next write attempt.
-        self.full: DiskFull | None = None
+        # The time of the next write attempt while the disk is full.
         self._space_at = float("-inf")
         # These run on the Raft thread, so they should only queue work.
         self.on_out_of_band: Callable[[str, bytes], None] = lambda _uid, _payload: None
         self.on_links: Callable[[frozenset[str]], None] = lambda _connected: None
         self._reported_connections: frozenset[str] = frozenset()
         self._is_answered = False
+        # A write has finished since the tick began, so another may commit entries.
+        self._has_synced = False
         self._settled_index = 0
         # Like pysyncobj's `raftLastApplied`, but updated before the proposer's callback runs.
         self._done_index = 0
@@ -132,20 +136,11 @@ class Consensus(Reads):
 
         That tick handles elections, commits and applies entries, calls `_checkCommandsToApply` and polls for messages.
         """
-        try:
-            self._tick(timeToWait)
-        except DiskFull as error:
-            self._on_full_disk(error)
-
-    def _tick(self, time_to_wait: float) -> None:
         self._require_epoch()
-        if self.full is not None:
-            self._retry_full_disk(self._now())
-        if self.full is None:
-            self._flush()
+        self._flush()
+        self._has_synced = False
         while self._calls:
             self._calls.popleft()()
-        # Read the clock only now, because the flush may have been slow.
         now = self._now()
         self._prepare_election(now)
         self._notice_quorum(now)
@@ -155,7 +150,27 @@ class Consensus(Reads):
             self.on_links(self.connected)
         if self._isLeader():
             self._advance_commit()
-        super()._onTick(time_to_wait)
+            self._leave_to_faster_node(now)
+        super()._onTick(timeToWait)
+
+    def _flush(self) -> None:
+        """Start writing the log's new records, and send what has been waiting for the disk."""
+        if self.full is None or self._now() >= self._space_at:
+            synced = self.log.synced
+            try:
+                self.log.flush()
+            except DiskFull as error:
+                self._on_full_disk(error)
+            if (
+                self.full is not None
+                and self._now() >= self._space_at
+                and (self.log.synced > synced or self.log.is_synced)
+            ):
+                log.warning("%s: disk space is available again", self.uid)
+                self.full = None
+            self._has_synced |= self.log.synced > synced
+        self._send_votes()
+        self._send_acknowledgement(self._now())
 
     def wait(self, poll: Callable[[float], None], timeout_s: float) -> None:
         """Poll until there is work for a tick.
@@ -169,16 +184,13 @@ class Consensus(Reads):
             poll(max(0.0, until - self._now()))
             is_quiet = self._is_answered and not self._has_updates and not self._is_due and self._isLeader()
             is_asked = self._are_commands_due() or self._calls or self._reads or self._confirming
+            is_asked = is_asked or self.log.is_write_finished
             if not is_quiet or is_asked or self.connected != self._reported_connections or self._now() >= until:
                 return
 
     def _until_due(self, now: float) -> float:
         """Return how long the Raft thread can sleep without input, so that an idle node avoids needless wakeups."""
-        if self._are_commands_due() or self._calls or self._reads:
-            return 0.0
-        is_sole_voter = self._isLeader() and not self._SyncObj__otherNodes
-        if is_sole_voter and self.full is None and self.log.last_index > self.raftCommitIndex:
-            # No acknowledgement will arrive to start the tick that commits the synced entries.
+        if self._are_commands_due() or self._calls or self._reads or self._has_synced:
             return 0.0
         is_busy = self._writing is not None or self._snapshot_senders or self._probes or self._wanted or self._questions
         if is_busy or self.full is not None:
@@ -198,54 +210,18 @@ class Consensus(Reads):
         if self._is_cut_off and not before:
             self._fail_waiting()
 
-    # Full disk handling. Unsynced data stays in memory, which is safe because it was never acknowledged. The node
-    # stops sending Raft messages, follows as far as it can without writing, and flushes as soon as there is space.
-
     def _on_full_disk(self, error: DiskFull) -> None:
+        """Stop leading and campaigning. The node follows in memory, as with a hung disk, and retries the write."""
         if self.full is None:
-            log.error("%s: %s; this node is read-only until space is freed", self.uid, error)
-            self._space_at = self._now() + SPACE_RETRY_S
-            if self._isLeader():
-                self._ask_to_take_over()
+            log.error("%s: %s; this node does not count towards the quorum until space is freed", self.uid, error)
         self.full = error
-        self.exchange.is_mute = True
-        self._acks.clear()
+        self._space_at = self._now() + SPACE_RETRY_S
         if self._SyncObj__raftState != FOLLOWER:
-            if self._isLeader():
-                # pysyncobj counts the leader's own copy before it is durable.
-                self._SyncObj__raftCommitIndex = self.log.getRaftCommitIndex()
-            self._SyncObj__setState(FOLLOWER)
-            self._SyncObj__raftLeader = None
-        self._fail_waiting()
-
-    def _ask_to_take_over(self) -> None:
-        """Ask the most up-to-date voter to take over. pysyncobj's own transfer requires a follower with the whole log,
-        including entries that could not be written.
-        """
-        match = self._SyncObj__raftMatchIndex
-        voters = [node for node in self._SyncObj__otherNodes if node in self._SyncObj__connectedNodes]
-        if voters:
-            best = max(voters, key=lambda node: (match.get(node, 0), node.id))
-            self.exchange.send(best, TimeoutNow(self.raftCurrentTerm))
-
-    def _retry_full_disk(self, now: float) -> None:
-        self._acks.clear()
-        # Postpone elections, because a candidate must persist its own vote.
-        self._SyncObj__raftElectionDeadline = now + self.options.election_timeout_max_s
-        if now < self._space_at:
-            return
-        self._space_at = now + SPACE_RETRY_S
-        self.log.sync()
-        log.warning("%s: disk space is available again", self.uid)
-        self.full = None
-        self.exchange.is_mute = False
-        self._restart_election_timer()
+            self._abdicate(self._heirs() if self._isLeader() else [])
+            self._fail_waiting()
 
     def _SyncObj__onMessageReceived(self, node: Node, message: AnyMessage) -> None:  # noqa: N802
         try:
-            if self.full is not None and isinstance(message, AppendEntries):
-                # Accept no further entries, because they would accumulate in memory.
-                message = msgspec.structs.replace(message, entries=[])
             self._on_message(node, message)
         except DiskFull as error:
             self._on_full_disk(error)
@@ -312,11 +288,6 @@ class Consensus(Reads):
 
     def _checkCommandsToApply(self) -> None:  # noqa: N802
         """Append the queued commands as one batch, replicating it in parallel with a single local sync."""
-        if self.full is not None:
-            self._refuse_commands()
-            self._fail_reads()
-            self._settle()
-            return
         self._take_reads(self._now())
         if self._isLeader():
             if self._are_commands_due():
@@ -328,11 +299,10 @@ class Consensus(Reads):
                 or self.log.last_index != self._replicated_index
             ):
                 self._replicate()
-            self._settle()
-            self.log.sync()
         else:
             self._pass_on()
-            self._settle()
+        self._flush()
+        self._settle()
         self._serve_reads(self._now())
         self._compact_if_due(self._now())
 
@@ -353,12 +323,6 @@ class Consensus(Reads):
             if not self._forwarded_bytes[uid]:
                 del self._forwarded_bytes[uid]
         return command
-
-    def _refuse_commands(self) -> None:
-        while self._commands:
-            command = self._next_command()
-            if command.callback is not None:
-                command.callback(None, FAIL_REASON.MISSING_LEADER)
 
     def _take_into_log(self) -> None:
         answers: dict[Node, ForwardReply] = {}
@@ -486,17 +450,19 @@ class Consensus(Reads):
     # Compaction.
 
     def _compact_if_due(self, now: float) -> None:
-        if self._writing is not None:
-            if self._written:
-                self._finish_snapshot(self._writing, self._written.popleft(), now)
-            return
+        if self._writing is not None and self._written:
+            self._finish_snapshot(self._writing, self._written.popleft(), now)
         applied = self.raftLastApplied
         is_due = (
             applied - self.point.index >= self.options.compact_entries
             or self.log.size_bytes - self._uncut_bytes > self.options.compact_bytes
         )
-        if is_due and applied > self.point.index and now >= self._no_snapshot_before:
+        if is_due and self._writing is None and applied > self.point.index and now >= self._no_snapshot_before:
             self._begin_snapshot(applied)
+        # After a crash, the snapshot must not be ahead of the term on disk.
+        if self._writing and self._write_snapshot and self.log.synced_index >= self._writing.index:
+            self._around.spawn(self._write_snapshot)
+            self._write_snapshot = None
 
     def _begin_snapshot(self, index: int) -> None:
         term = self.log.term_at(index)
@@ -507,26 +473,21 @@ class Consensus(Reads):
         def write() -> None:
             try:
                 self.snapshots.write(point, serialise())
+                self.snapshots.adopt_written()
             except Exception as error:
                 self._written.append(error)
             else:
                 self._written.append(None)
 
-        self._around.spawn(write)
+        self._write_snapshot = write
 
     def _finish_snapshot(self, point: SnapshotMeta, failure: Exception | None, now: float) -> None:
-        """Install a written snapshot and compact the log.
-
-        This runs on the Raft thread, because a newer snapshot may have been received during the write.
-        """
+        """Compact the log after a snapshot has been written."""
         self._writing = None
         if failure is not None:
             log.error("%s: the snapshot at %d could not be written: %s", self.uid, point.index, failure)
             self._no_snapshot_before = now + SNAPSHOT_RETRY_S
             return
-        if point.index <= self.point.index:
-            return
-        self.snapshots.adopt_written()
         self.point = point
         self.configurations.compact(point.index)
         self.log.compact(self._keep_after(point.index))
@@ -619,6 +580,9 @@ class Consensus(Reads):
             is_quorate=is_quorate,
             missing=self.missing(now),
             disk_full=self.full is not None,
+            sync_s=self.log.latency.slowest_s(now),
+            lag_entries=max(0, (self._SyncObj__leaderCommitIndex or 0) - self.raftLastApplied),
+            lost_entries=tuple(sorted(uid for uid, at in self.lost_entries_at.items() if now - at < LOST_ENTRIES_S)),
             caught_up=is_quorate and commit_index is not None and self.raftLastApplied >= commit_index,
         )
 

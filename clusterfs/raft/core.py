@@ -17,13 +17,14 @@ from pysyncobj import FAIL_REASON, SyncObj, SyncObjConf
 from pysyncobj.node import Node
 
 from kvorum import epochs
+from kvorum.errors import DiskFull
 
 from . import membership
-from .journal import Log
+from .journal import FileLog, Log
 from .membership import ConfChange, Configuration, Configurations
 from .messages import ConfigAnnouncement
 from .snapshot import SnapshotMeta, SnapshotStore
-from .transport_interface import Outgoing, RaftTransport, node_named
+from .transport_interface import RaftTransport, node_named
 from .types import Address, Options, StateMachine, StorageDamaged, Superseded
 
 log = logging.getLogger(__name__)
@@ -40,7 +41,7 @@ class RaftEnvironment:
     """The dependencies of a Raft node. The simulator supplies its own."""
 
     uid: str
-    log: Log
+    log: FileLog
     snapshots: SnapshotStore
     machine: StateMachine
     exchange: RaftTransport
@@ -100,6 +101,8 @@ class Core(SyncObj):  # type: ignore[misc]
         self._quorum_at = self._beat_at = float("-inf")
         self._is_due = False
         self._is_unsettled = False
+        # Why the log cannot be written, if the disk is full.
+        self.full: DiskFull | None = None
         self.point = self._reconcile()
         self.configurations = self._configurations_of_log()
         conf = SyncObjConf(
@@ -119,7 +122,6 @@ class Core(SyncObj):  # type: ignore[misc]
         super().__init__(node_named(self.uid), [], conf=conf, transport=self.exchange)
         self.exchange.setOnNodeConnectedCallback(self._peer_connected)
         self.exchange.setOnNodeDisconnectedCallback(self._peer_disconnected)
-        self.exchange.amend = self._amend
         self._SyncObj__raftLastApplied = self.point.index
         if self.log.getRaftCommitIndex() < self.point.index:
             self.log.setRaftCommitIndex(self.point.index)
@@ -151,6 +153,12 @@ class Core(SyncObj):  # type: ignore[misc]
         if command[:1] == MEMBERSHIP:
             self.configurations.append(index, membership.decode(command[1:]))
             self._adopt_configuration()
+
+    def _commit(self, index: int) -> None:
+        """Advance the commit index. A majority has the entries on disk, but this node may not be among it."""
+        if index > self.raftCommitIndex:
+            self.log.setRaftCommitIndex(index)
+            self._SyncObj__raftCommitIndex = index
 
     def _cut(self, index: int) -> None:
         """Truncate the uncommitted entries from `index` on, which conflict with the leader's log."""
@@ -370,9 +378,6 @@ class Core(SyncObj):  # type: ignore[misc]
 
     # Hooks for subclasses
 
-    def _amend(self, message: Outgoing) -> Outgoing:
-        return message
-
     def _state_changed(self, old: int, new: int) -> None:
         raise NotImplementedError
 
@@ -405,11 +410,13 @@ class Core(SyncObj):  # type: ignore[misc]
         """Step down and adopt `term` if it is higher than the current one. Returns whether it was."""
         if term <= self.raftCurrentTerm:
             return False
-        # Step down first: if a full disk prevents saving the term, the node must not remain leader in it.
-        self._SyncObj__setState(FOLLOWER)
-        self._SyncObj__raftLeader = None
+        self._step_down()
         self._SyncObj__setCurrentTerm(term, None)
         return True
+
+    def _step_down(self) -> None:
+        self._SyncObj__setState(FOLLOWER)
+        self._SyncObj__raftLeader = None
 
     def _restart_election_timer(self) -> None:
         self._SyncObj__raftElectionDeadline = self._now() + self._SyncObj__generateRaftTimeout()
@@ -439,7 +446,7 @@ def reconcile(held: Log, point: SnapshotMeta | None) -> SnapshotMeta:
 def configurations_of(held: Log, point: SnapshotMeta) -> Configurations:
     """Build the configuration history from the snapshot and the log, including uncommitted entries."""
     configurations = Configurations(point.index, point.configuration)
-    for command, index, _ in held[max(1, point.index - held.base_index + 1) :]:
+    for command, index, _ in held.after(point.index):
         if command[:1] == MEMBERSHIP:
             configurations.append(index, membership.decode(command[1:]))
     return configurations

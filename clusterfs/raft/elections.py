@@ -4,6 +4,9 @@ Pre-vote (Ongaro's thesis, 9.6) keeps a reconnecting node from deposing a health
 with a live leader refuses votes (4.2.3), except during a leadership transfer. Votes are counted as a set of voters and
 persisted before they are sent. Rejections include the term.
 
+No timer runs while a vote is being written, and a node that is writing one refuses pre-votes. An election therefore
+takes as long as the disks need, however slow they are.
+
 A silent leader gets the full election timeout, since it may only be slow. If it closes its connection, its process has
 probably exited, and followers campaign early, staggered by uid. If the leader is in fact alive, its majority rejects
 the pre-vote.
@@ -11,12 +14,12 @@ the pre-vote.
 
 import logging
 
+import msgspec
 from pysyncobj.node import Node
 
-from .core import CANDIDATE, FOLLOWER, LEADER, Core, RaftEnvironment
+from .core import CANDIDATE, LEADER, Core, RaftEnvironment
 from .membership import Members
 from .messages import PreVote, PreVoteReply, RequestVote, TimeoutNow, VoteReply
-from .transport_interface import Outgoing
 
 log = logging.getLogger(__name__)
 
@@ -43,7 +46,11 @@ class Elections(Core):
         # The leader that closed its connection and has sent nothing since.
         self._disconnected_leader: Node | None = None
         self._asked_at = float("-inf")
+        # The vote request or granted vote for each peer, which leaves when the log has synced `_held_until` records.
+        self._held: dict[Node, RequestVote | VoteReply] = {}
+        self._held_until = 0
         super().__init__(around, hints)
+        self.exchange.on_request_vote = self._request_vote
         self.exchange.on_closed = self._link_closed
 
     def _prepare_election(self, now: float) -> None:
@@ -60,16 +67,16 @@ class Elections(Core):
             self._introduce_to_all()
             self._SyncObj__raftElectionDeadline = now + self.options.election_timeout_max_s
             return
-        if not self._SyncObj__otherNodes:
+        # Repeat the pre-vote if this process has stalled since then, as there may be a leader now.
+        has_won = self._may_campaign and now - self._pre_vote_won_at < YIELD_S
+        self._may_campaign = False
+        if self.full is not None or not (has_won or self.log.is_synced):
+            # A candidate needs a working disk.
+            self._SyncObj__raftElectionDeadline = now + ELECTION_STAGGER_S * self._random_fraction()
+            return
+        if has_won or not self._SyncObj__otherNodes:
             self._is_campaigning = True
             return
-        self._votes = set()
-        if self._may_campaign:
-            self._may_campaign = False
-            # Repeat the pre-vote if this process has stalled since then, as there may be a leader now.
-            if now - self._pre_vote_won_at < YIELD_S:
-                self._is_campaigning = True
-                return
         self._round += 1
         self._pre_votes = set()
         question = PreVote(self.raftCurrentTerm + 1, self._round, self.log.last_index, self.log[-1][2])
@@ -127,6 +134,8 @@ class Elections(Core):
         is_willing = (
             message.term > self.raftCurrentTerm
             and not self._lacks_recovery_entry
+            and not self._held
+            and self.full is None
             and not self._has_live_leader()
             and self._is_up_to_date(message.last_log_index, message.last_log_term)
             and not self._wins_tie_break(node, message)
@@ -170,9 +179,7 @@ class Elections(Core):
         if message.term > self.raftCurrentTerm:
             if message.transfer or not self._has_live_leader():
                 is_granted = is_fit
-                # The order matters: see `_observe`.
-                self._SyncObj__setState(FOLLOWER)
-                self._SyncObj__raftLeader = None
+                self._step_down()
                 self._SyncObj__setCurrentTerm(message.term, node.id if is_granted else None)
         elif message.term == self.raftCurrentTerm and self._SyncObj__raftState != LEADER and is_fit:
             is_granted = self._SyncObj__votedForNodeId in (None, node.id)
@@ -180,7 +187,9 @@ class Elections(Core):
                 self._SyncObj__setCurrentTerm(message.term, node.id)
         if is_granted:
             self._restart_election_timer()
-        self.exchange.send(node, VoteReply(self.raftCurrentTerm, is_granted))
+            self._hold(node, VoteReply(self.raftCurrentTerm, True))
+        else:
+            self.exchange.send(node, VoteReply(self.raftCurrentTerm, False))
 
     def _on_vote_reply(self, node: Node, message: VoteReply) -> None:
         if self._observe(message.term):
@@ -200,8 +209,21 @@ class Elections(Core):
             self._transfer_term = message.term + 1
             self._stand()
 
-    def _amend(self, message: Outgoing) -> Outgoing:
-        """Add the transfer flag to request_vote messages, which pysyncobj builds without it."""
-        if isinstance(message, dict) and message["type"] == "request_vote" and message["term"] == self._transfer_term:
-            return {**message, "transfer": True}
-        return message
+    def _request_vote(self, node: Node, message: dict[str, object]) -> None:
+        """Take over pysyncobj's request, which lacks the transfer flag and would leave before the vote is durable."""
+        self._votes = set()
+        self._hold(node, msgspec.convert({**message, "transfer": message["term"] == self._transfer_term}, RequestVote))
+
+    def _hold(self, node: Node, message: RequestVote | VoteReply) -> None:
+        self._held[node] = message
+        self._held_until = self.log.recorded
+
+    def _send_votes(self) -> None:
+        """Send the held messages if the vote, and the entries that a request advertises, are durable."""
+        if not self._held or self.log.synced < self._held_until:
+            return
+        for node, message in self._held.items():
+            if message.term == self.raftCurrentTerm:
+                self.exchange.send(node, message)
+        self._held = {}
+        self._restart_election_timer()

@@ -47,6 +47,10 @@ class File(Protocol):
         """
         ...
 
+    def reserve(self, size: int) -> None:
+        """Claim `size` bytes of disk space for an empty file, without writing them. They read as zeros."""
+        ...
+
     def datasync(self) -> None:
         """Make the file's data and length durable. After a failure, later syncs cannot be trusted."""
         ...
@@ -157,6 +161,9 @@ class LocalFile:
         # dirty in full.
         for at in range(start, size, len(_ZEROS)):
             self.write(memoryview(_ZEROS)[: size - at], at=at)
+
+    def reserve(self, size: int) -> None:
+        os.posix_fallocate(self._handle, 0, size)
 
     def datasync(self) -> None:
         os.fdatasync(self._handle)

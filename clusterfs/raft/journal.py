@@ -1,7 +1,8 @@
 """The on-disk Raft log: entries, term and vote, synced with fdatasync before they are acknowledged.
 
 It replaces pysyncobj's journals, which never sync, compact in place and discard data they cannot read. Records are
-buffered until `sync` makes them durable together. The log is a sequence of append-only segments (`segments`), and
+buffered, and written in batches on another thread, so that a slow disk delays only what needs to be durable.
+The log is a sequence of append-only segments (`segments`), and
 compaction deletes the leading ones that a snapshot covers. Entries are opaque here.
 
 `journal[0]` is the base: the entry before the first retained one, without its command. A new log has base index 0.
@@ -11,8 +12,9 @@ import bisect
 import contextlib
 import logging
 import threading
+import time
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import overload
 
 import pysyncobj.syncobj
@@ -25,11 +27,15 @@ from .entries import Entries, Span
 from .files import File, Files, is_full
 from .messages import Entry
 from .records import Damaged, Kind, Record
+from .spare import SpareSegment
 from .types import StorageDamaged
+from .writer import WriteLatency
 
 log = logging.getLogger(__name__)
 
 SEGMENT_BYTES = 4 * 2**20
+# Segments that are set aside for when the disk is full.
+RESERVE_SEGMENTS = 8
 # Memory limit for cached recent commands.
 MEMORY_BYTES = 4 * 2**20
 # How long the commit index hint waits to share a write with another record. This exceeds the lease renewal interval,
@@ -37,6 +43,10 @@ MEMORY_BYTES = 4 * 2**20
 COMMIT_HINT_DELAY_S = 6
 # Maximum batch size per fdatasync. It is rarely reached.
 _GROUP_BYTES = 4 * 2**20
+# Memory charged for an unwritten record in addition to its size.
+_RECORD_COST_BYTES = 256
+
+Spawn = Callable[[Callable[[], None]], None]
 
 _create_journal = pysyncobj.syncobj.createJournal
 
@@ -64,14 +74,16 @@ class Log(PysyncobjJournal):  # type: ignore[misc]
 
     def _record(self, record: Record) -> None: ...
 
-    def sync(self) -> None:
-        """Make all added records durable.
+    def _changed(self) -> None:
+        """Handle a change that peers or snapshots rely on."""
 
-        After an error, nothing may be acknowledged. DiskFull can be retried; OSError cannot.
-        """
+    def _diverges_after(self, index: int) -> None:
+        """Note that the last record replaces the entries after `index`."""
 
-    def _reclaim(self) -> None:
-        """Free the storage before the new base, once that base is durable."""
+    @property
+    def synced_index(self) -> int:
+        """Return the index up to which the entries on disk are those in memory."""
+        return self.last_index
 
     # Entries.
 
@@ -122,6 +134,7 @@ class Log(PysyncobjJournal):  # type: ignore[misc]
         assert index > self._commit_index, f"cannot truncate at {index}: {self._commit_index} is committed"
         self._entries.cut(index)
         self._record(records.truncate(index, self._entries.last_term))
+        self._diverges_after(index - 1)
 
     def compact(self, index: int) -> None:
         """Discard the entries up to `index`, which a durable snapshot must cover. `index` becomes the base."""
@@ -131,18 +144,21 @@ class Log(PysyncobjJournal):  # type: ignore[misc]
         term = self._entries.term_at(index)
         assert term is not None
         self._record(records.base(index, term))
-        self.sync()
         self._entries.drop(index)
-        self._reclaim()
+        self._changed()
 
     def restart(self, index: int, term: int) -> None:
         """Discard all entries and continue after a durable snapshot at `index`."""
         assert index >= self._commit_index
         self._entries.begin(index, term)
-        self._commit_index = self._stored_commit_index = index
         self._record(records.restart(index, term))
-        self.sync()
-        self._reclaim()
+        self._diverges_after(self._commit_index)
+        self._commit_index = self._stored_commit_index = index
+        self._changed()
+
+    def after(self, index: int) -> Span:
+        """Return the entries after `index`, also those that are not durable yet."""
+        return Span(self._entries, max(index, self.base_index) + 1, self.last_index + 1)
 
     # pysyncobj's interface.
 
@@ -160,31 +176,31 @@ class Log(PysyncobjJournal):  # type: ignore[misc]
     @overload
     def __getitem__(self, item: slice) -> Span: ...
     def __getitem__(self, item: int | slice) -> Entry | Span:
-        return Span(self._entries, self.base_index, self.last_index + 1)[item]
+        """Return an entry by position. A slice ends before the first entry that is neither durable nor committed.
+
+        pysyncobj's leader counts its own copy of whatever a slice returns towards a commit.
+        """
+        last = max(self.synced_index, self._commit_index) if isinstance(item, slice) else self.last_index
+        return Span(self._entries, self.base_index, last + 1)[item]
 
     def __len__(self) -> int:
         return self.last_index - self.base_index + 1
 
     def setRaftCommitIndex(self, raftCommitIndex: int) -> None:  # noqa: N802, N803
-        """Sync and advance the commit index. The leader counts its own copy, so it must be durable before it is applied."""
         assert self._commit_index <= raftCommitIndex <= self.last_index, (self._commit_index, raftCommitIndex)
-        self.sync()
         self._commit_index = raftCommitIndex
 
     def getRaftCommitIndex(self) -> int:  # noqa: N802
         return self._commit_index
 
     def setCurrentTerm(self, term: int, votedForNodeId: str | None) -> None:  # noqa: N802, N803
-        """Persist the term and vote, which peers rely on.
-
-        Syncs even if they are unchanged, in case an earlier sync failed.
-        """
+        """Record the term and vote. Peers may rely on them only once they are durable."""
         if (term, votedForNodeId) != (self._term, self._voted_for):
             is_first = term > self._term or (term == self._term and self._voted_for is None)
             assert is_first, "cannot vote twice in one term"
             self._term, self._voted_for = term, votedForNodeId
             self._record(records.vote(term, votedForNodeId))
-        self.sync()
+        self._changed()
 
     def getCurrentTerm(self) -> int:  # noqa: N802
         return self._term
@@ -203,7 +219,7 @@ class Log(PysyncobjJournal):  # type: ignore[misc]
         self._hint_age_s += 1
         if self._hint_age_s >= COMMIT_HINT_DELAY_S:
             self._hint()
-            self.sync()
+            self._changed()
 
     def _hint(self) -> None:
         self._hint_age_s = 0
@@ -224,6 +240,18 @@ class _Segment:
     file: File | None = None
 
 
+@dataclass
+class _Write:
+    """One batch on its way to the disk, with the segments to delete before it."""
+
+    group: list[Record]
+    obsolete: list[_Segment]
+    # The log offset of the first record.
+    place: int = 0
+    error: Exception | None = None
+    done: threading.Event = field(default_factory=threading.Event)
+
+
 class FileLog(Log):
     """A Raft log stored in segment files. Opening repairs a torn final write; other damage raises StorageDamaged."""
 
@@ -234,20 +262,35 @@ class FileLog(Log):
         uid: str,
         segment_bytes: int = SEGMENT_BYTES,
         memory_bytes: int = MEMORY_BYTES,
-        spawn: Callable[[Callable[[], None]], None] | None = None,
+        reserve_segments: int = 0,
+        spawn: Spawn | None = None,
+        writer: Spawn | None = None,
+        clock: Callable[[], float] = time.monotonic,
     ) -> None:
         """Open or create the log.
 
-        `spawn` preallocates segments in the background; without it they are allocated on demand.
+        `spawn` preallocates segments in the background; without it they are allocated on demand. `writer` runs the
+        writes that `flush` starts; without it, changes other than added entries are synced at once.
         """
         super().__init__(Entries(memory_bytes=memory_bytes, fetch=self._fetch))
         self._files = files
         self._uid = uid
         self._segment_bytes = segment_bytes
         self._spawn = spawn
-        self._spare = _SpareSegment(files, segment_bytes)
+        self._writer = writer
+        self._clock = clock
+        self.latency = WriteLatency()
+        self._spare = SpareSegment(files, segment_bytes, reserve=reserve_segments)
         self._segments: list[_Segment] = []
+        # The records that are not durable yet, the first of which `_writing` may be writing, and their memory.
         self._pending: list[Record] = []
+        self.unsynced_bytes = 0
+        self._writing: _Write | None = None
+        # The number of records added and synced since the log was opened.
+        self.recorded = self.synced = 0
+        # For each pending truncation, its record's number and the last index that it keeps.
+        self._cuts: list[tuple[int, int]] = []
+        self._is_reclaim_due = False
         # The durable end of the log: last batch number, offset in the last segment, and log state.
         self._batch = self._end = 0
         self._written = records.LogState()
@@ -264,6 +307,7 @@ class FileLog(Log):
         except Damaged as error:
             self._close_files()
             raise self._damaged(str(error)) from error
+        self._spare.fill_reserve()
 
     # Reading.
 
@@ -328,42 +372,126 @@ class FileLog(Log):
 
     def _record(self, record: Record) -> None:
         self._pending.append(record)
+        self.recorded += 1
+        self.unsynced_bytes += records.size(record) + _RECORD_COST_BYTES
+
+    def _changed(self) -> None:
+        if self._writer is None:
+            self.sync()
+
+    def _diverges_after(self, index: int) -> None:
+        self._cuts.append((self.recorded, index))
+
+    @property
+    def synced_index(self) -> int:
+        return min([self._written.last.index, *(index for _, index in self._cuts)])
+
+    @property
+    def synced_term(self) -> int:
+        return self._written.term
+
+    @property
+    def is_synced(self) -> bool:
+        return not self._pending
+
+    @property
+    def is_writing(self) -> bool:
+        return self._writing is not None
+
+    @property
+    def is_write_finished(self) -> bool:
+        """Return whether `flush` has a result to collect."""
+        return self._writing is not None and self._writing.done.is_set()
+
+    def flush(self) -> None:
+        """Collect a finished write and start the next, without waiting. Raises the errors of `sync`."""
+        self._advance(self._writer or _at_once)
 
     def sync(self) -> None:
+        """Wait until all records are durable. DiskFull can be retried; OSError cannot."""
+        if self._writing is not None:
+            self._writing.done.wait()
+        self._advance(_at_once)
+
+    def _advance(self, run: Spawn) -> None:
         if self._failure is not None:
             # After a failed fsync the kernel may have dropped the pages, so a retry could falsely succeed.
             raise OSError(self._failure.errno, f"the log is unusable after an earlier I/O error: {self._failure}")
-        if self._pending and self._hint_age_s:
-            self._hint()
-        while self._pending:
-            group = self._pending[: _group(self._pending)]
-            self._write(group)
-            del self._pending[: len(group)]
+        while self._writing is None or self._writing.done.is_set():
+            if self._writing is not None:
+                self._collect(self._writing)
+            obsolete = self._take_obsolete()
+            if not (self._pending or obsolete):
+                return
+            if self._pending and self._hint_age_s:
+                self._hint()
+            self._writing = _Write(self._pending[: _group(self._pending)], obsolete)
+            self.latency.start(self._clock())
+            run(self._run_write)
+
+    def _run_write(self) -> None:
+        """Do the I/O of a write. This is the only method that runs on the writer's thread."""
+        write = self._writing
+        assert write is not None
+        try:
+            for segment in write.obsolete:
+                if segment.file is not None:
+                    segment.file.close()
+                self._files.remove(segment.name)
+            if write.group:
+                write.place = self._write(write.group)
+        except Exception as error:
+            write.error = error
+        finally:
+            self.latency.finish(self._clock())
+            write.done.set()
+
+    def _collect(self, write: _Write) -> None:
+        self._writing = None
+        if write.error is not None:
+            if isinstance(write.error, OSError):
+                self._failure = write.error
+            raise write.error
+        place = write.place
+        for record in write.group:
+            self._written = records.after(self._written, record)
+            last = self._written.last
+            # The entry may have been replaced in memory meanwhile.
+            if record.kind is Kind.entry and self.term_at(last.index) == last.term:
+                self._entries.place(last.index, place)
+            self._is_reclaim_due |= record.kind in (Kind.base, Kind.restart)
+            place += records.size(record)
+        del self._pending[: len(write.group)]
+        self.synced += len(write.group)
+        self.unsynced_bytes -= place - write.place + _RECORD_COST_BYTES * len(write.group)
+        self._cuts = [cut for cut in self._cuts if cut[0] > self.synced]
         self._entries.evict()
         if self._spawn is not None and self._end > self._segment_bytes // 2 and self._spare.is_wanted():
             self._spawn(self._spare.make)
 
-    def _write(self, group: list[Record]) -> None:
-        """Write and sync one batch. On DiskFull, the log is unchanged."""
+    def _take_obsolete(self) -> list[_Segment]:
+        """Give up the segments that end before the base, once the disk has that base. The last one is always kept."""
+        if not self._is_reclaim_due or self._cuts or self._written.base.index != self.base_index:
+            return []
+        self._is_reclaim_due = False
+        place = self._entries.place_of(self.base_index + 1)
+        count = self._segments.index(self._segments[-1] if place is None else self._segment_of(place))
+        obsolete = self._segments[:count]
+        del self._segments[:count]
+        return obsolete
+
+    def _write(self, group: list[Record]) -> int:
+        """Write and sync one batch, and return the log offset of its first record. On DiskFull, the log is unchanged."""
         data = records.pack(group, self._batch + 1)
-        try:
-            if not self._segments or self._end + len(data) > self._segment_bytes:
-                start, offset = self._write_in_new_segment(group)
-            else:
-                start, offset = self._segments[-1].start, self._end
-                self._write_at_end(data)
-        except DiskFull:
-            raise
-        except OSError as error:
-            self._failure = error
-            raise
+        if not self._segments or self._end + len(data) > self._segment_bytes:
+            start, offset = self._write_in_new_segment(group)
+        else:
+            start = self._segments[-1].start
+            offset = self._end
+            self._write_at_end(data)
         self._batch += 1
-        for record in group:
-            self._written = records.after(self._written, record)
-            if record.kind is Kind.entry:
-                self._entries.place(self._written.last.index, start + offset)
-            offset += records.size(record)
-        self._end = offset
+        self._end = offset + len(data)
+        return start + offset
 
     def _write_at_end(self, data: bytes) -> None:
         file = self._open(self._segments[-1])
@@ -412,18 +540,6 @@ class FileLog(Log):
         self._files.rename(segments.SPARE, name)
         self._files.sync()
 
-    def _reclaim(self) -> None:
-        """Delete the segments that end before the base, oldest first. The last segment is always kept."""
-        place = self._entries.place_of(self.base_index + 1)
-        first = self._segments[-1] if place is None else self._segment_of(place)
-        while self._segments[0] is not first:
-            segment = self._segments[0]
-            if segment.file is not None:
-                segment.file.close()
-                segment.file = None
-            self._files.remove(segment.name)
-            del self._segments[0]
-
     # Shutdown
 
     def close(self) -> None:
@@ -441,6 +557,9 @@ class FileLog(Log):
         self._close_files()
 
     def _close_files(self) -> None:
+        if self._writing is not None:
+            # The writer must not be left with descriptors that another file could take over.
+            self._writing.done.wait()
         for segment in self._segments:
             if segment.file is not None:
                 segment.file.close()
@@ -448,57 +567,8 @@ class FileLog(Log):
         self._spare.close()
 
 
-class _SpareSegment:
-    """The next segment file. Allocation is slow, so it happens in advance and on another thread if possible."""
-
-    def __init__(self, files: Files, size: int) -> None:
-        self._files = files
-        self._size = size
-        self._mutex = threading.Lock()
-        self._file: File | None = None
-        self._is_asked_for = False
-
-    def is_wanted(self) -> bool:
-        """Return True once per segment, to tell the caller to start preallocation."""
-        is_asked_for, self._is_asked_for = self._is_asked_for, True
-        return not is_asked_for
-
-    def make(self) -> None:
-        with self._mutex:
-            try:
-                self._make()
-            except OSError as error:
-                # `take` retries and reports the error to the waiting callers.
-                log.warning("%s: cannot preallocate a log segment: %s", self._files.path, error)
-
-    def take(self) -> File:
-        with self._mutex:
-            file = self._make()
-            self._file, self._is_asked_for = None, False
-            return file
-
-    def drop(self) -> None:
-        with self._mutex:
-            self._files.remove(segments.SPARE)
-
-    def close(self) -> None:
-        with self._mutex:
-            if self._file is not None:
-                self._file.close()
-                self._file = None
-
-    def _make(self) -> File:
-        if self._file is None:
-            file = self._files.create(segments.SPARE)
-            try:
-                file.allocate(self._size)
-                file.datasync()
-            except OSError:
-                file.close()
-                self._files.remove(segments.SPARE)
-                raise
-            self._file = file
-        return self._file
+def _at_once(work: Callable[[], None]) -> None:
+    work()
 
 
 def _group(pending: list[Record]) -> int:

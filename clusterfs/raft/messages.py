@@ -90,8 +90,8 @@ class SnapshotChunk(LeaderMessage, tag="snapshot_chunk", frozen=True):
 class AppendReply(Message, tag="append_reply", frozen=True):
     """The reply to AppendEntries.
 
-    `prev` echoes the request's previous index. If `ok`, the log matches the leader's up to `match`; otherwise `hint` is
-    the next index to try.
+    `prev` echoes the request's previous index. If `ok`, the log matches the leader's up to `match` on disk, and up to
+    `received` in memory; otherwise `hint` is the next index to try. `sync_s` is the follower's slowest recent write.
     """
 
     term: NonNegativeInt
@@ -101,6 +101,8 @@ class AppendReply(Message, tag="append_reply", frozen=True):
     match: NonNegativeInt
     hint: NonNegativeInt
     sent_at: float
+    received: NonNegativeInt = 0
+    sync_s: Age = 0.0
 
 
 class SnapshotReply(Message, tag="snapshot_reply", frozen=True):

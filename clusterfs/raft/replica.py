@@ -32,7 +32,7 @@ from .consensus import Command, Consensus, Poller
 from .core import MEMBERSHIP, REGULAR, RaftEnvironment, monotonic, spawn_thread
 from .credentials import Credentials
 from .files import LocalFiles
-from .journal import FileLog
+from .journal import RESERVE_SEGMENTS, FileLog
 from .membership import ConfChange
 from .reads import Read
 from .snapshot import SnapshotStore
@@ -50,6 +50,7 @@ from .types import (
     Superseded,
     TlsFiles,
 )
+from .writer import WriterThread
 
 log = logging.getLogger(__name__)
 
@@ -61,6 +62,8 @@ MAX_OUT_OF_BAND_BYTES = 128 * 2**10
 _IDLE_S = 0.25
 # Retry interval while no leader is known. An election takes about ten times as long.
 _RETRY_S = 0.05
+# The first delay before an unanswered entry is sent again, in case a message was lost.
+_RESEND_S = 3.0
 _CHANGE_RETRY_S = 0.2
 # Polling interval of `wait_applied`.
 _APPLIED_POLL_S = 0.0001
@@ -73,19 +76,26 @@ _DONE = {"add": "added", "learn": "added", "demote": "demoted", "move": "moved",
 
 
 class ProposalFuture:
-    """A one-shot result that any number of threads can wait for. It uses a bare lock, which is cheaper than an Event."""
+    """A one-shot result that any number of threads can wait for. The first one counts.
 
-    __slots__ = ("_open", "reason", "value")
+    It uses a bare lock, which is cheaper than an Event.
+    """
+
+    __slots__ = ("_is_set", "_open", "reason", "value")
 
     def __init__(self) -> None:
         self._open = threading.Lock()
         self._open.acquire()
+        self._is_set = False
         self.value: object = None
         self.reason: int = FAIL_REASON.UNKNOWN_OUTCOME
 
     def set(self, value: object, reason: int) -> None:
-        self.value, self.reason = value, reason
-        self._open.release()
+        if not self._is_set:
+            self._is_set = True
+            self.value = value
+            self.reason = reason
+            self._open.release()
 
     def wait(self, timeout_s: float) -> bool:
         if not self._open.acquire(timeout=timeout_s):
@@ -138,6 +148,7 @@ class Replica:
         self._on_change = on_change
         self._consensus: Consensus | None = None
         self._log: FileLog | None = None
+        self._writer: WriterThread | None = None
         self._transport: TlsTransport | None = None
         self._lock = -1
         self._stopping = threading.Event()
@@ -184,8 +195,7 @@ class Replica:
 
     def _end(self, *, is_clean: bool) -> None:
         self._stopping.set()
-        if self._transport is not None:
-            self._transport.wake()
+        self._wake()
         if self._thread is not None and self._thread is not threading.current_thread():
             self._thread.join(30.0)
         if self._log is not None:
@@ -194,6 +204,10 @@ class Replica:
                     self._log.close()
             self._log.abandon()
         self._release()
+
+    def _wake(self) -> None:
+        if self._transport is not None:
+            self._transport.wake()
 
     def _take_directory(self) -> None:
         self._lock = os.open(self._directory / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -210,7 +224,15 @@ class Replica:
                 f"there is a snapshot but no log in {self._directory}",
                 remedy="remove this node from the cluster, empty the directory and join again",
             )
-        self._log = FileLog(files, uid=self._uid, spawn=spawn_thread)
+        self._writer = WriterThread(self._wake)
+        self._log = FileLog(
+            files,
+            uid=self._uid,
+            reserve_segments=RESERVE_SEGMENTS,
+            spawn=spawn_thread,
+            writer=self._writer.submit,
+            clock=monotonic,
+        )
         if self._log.last_index == 0 and not self._is_joining:
             self._write_first_configuration(self._log)
         self._transport = TlsTransport(
@@ -242,6 +264,8 @@ class Replica:
         fresh.sync()
 
     def _release(self) -> None:
+        if self._writer is not None:
+            self._writer.stop()
         if self._transport is not None:
             self._transport.destroy()
         if self._lock >= 0:
@@ -338,8 +362,9 @@ class Replica:
         self._require_short(entry)
         may_wait = self._may_wait(entry)
 
-        def submit(consensus: Consensus) -> ProposalFuture:
-            outcome = ProposalFuture()
+        def submit(consensus: Consensus, earlier: ProposalFuture | None) -> ProposalFuture:
+            # On slow disks, the earlier copy is the first to be answered.
+            outcome = earlier or ProposalFuture()
             consensus.submit(Command(REGULAR + entry, outcome.set, may_wait=may_wait))
             return outcome
 
@@ -364,8 +389,10 @@ class Replica:
         assert isinstance(index, int)
         return index
 
-    def _share_barrier(self, consensus: Consensus) -> ProposalFuture:
+    def _share_barrier(self, consensus: Consensus, earlier: ProposalFuture | None) -> ProposalFuture:
         """Join the queued read barrier or create one, so that concurrent callers share a round."""
+        if earlier is not None:
+            return earlier
         with self._barrier_mutex:
             if (outcome := self._next_barrier) is not None:
                 return outcome
@@ -377,15 +404,24 @@ class Replica:
         with self._barrier_mutex:
             self._next_barrier = None
 
-    def _settle(self, submit: Callable[[Consensus], ProposalFuture], deadline_s: float) -> object:
+    def _settle(
+        self, submit: Callable[[Consensus, ProposalFuture | None], ProposalFuture], deadline_s: float
+    ) -> object:
+        """Submit until there is a result. `submit` gets the future of an earlier attempt that is still unanswered."""
         consensus, end = self._consensus, monotonic() + deadline_s
         assert consensus is not None, "the replica is not started"
         may_be_done = False
         while True:
             self._require_quorum(consensus, may_be_done=may_be_done)
-            outcome = submit(consensus)
-            if not outcome.wait(max(0.0, end - monotonic())):
-                raise _unknown(f"no answer within {deadline_s:g} s")
+            outcome = submit(consensus, None)
+            patience_s = _RESEND_S
+            while not outcome.wait(min(patience_s, max(0.0, end - monotonic()))):
+                if monotonic() >= end:
+                    raise _unknown(f"no answer within {deadline_s:g} s")
+                may_be_done = True
+                patience_s *= 2
+                self._require_quorum(consensus, may_be_done=True)
+                submit(consensus, outcome)
             if outcome.reason == FAIL_REASON.SUCCESS:
                 return outcome.value
             if outcome.reason == FAIL_REASON.REQUEST_DENIED:
@@ -402,7 +438,8 @@ class Replica:
 
     def _require_quorum(self, consensus: Consensus, *, may_be_done: bool = False) -> None:
         ended = self._last
-        full, now = consensus.full, monotonic()
+        now = monotonic()
+        full = None if consensus.is_quorate(now) else consensus.full
         if ended is None and not self._stopping.is_set() and full is None and not consensus.is_quorum_unreachable(now):
             return
         if may_be_done:
@@ -429,8 +466,7 @@ class Replica:
         outcome = ProposalFuture()
 
         def read() -> None:
-            log = consensus.log
-            after = log[consensus.raftLastApplied - log.base_index + 1 :]
+            after = consensus.log.after(consensus.raftLastApplied)
             found = [command[1:] for command, _, _ in after if command[:1] == REGULAR]
             outcome.set(found, FAIL_REASON.SUCCESS)
 

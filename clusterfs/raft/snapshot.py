@@ -46,7 +46,7 @@ class SnapshotMeta:
 
 
 class SnapshotStore:
-    """The snapshots of one replica. Only `write` may run outside the raft thread."""
+    """The snapshots of one replica. Only `write` and `adopt_written` may run outside the raft thread."""
 
     def __init__(self, files: Files, *, rest: Callable[[], None] = lambda: None) -> None:
         """Open the snapshot store. The writing thread calls `rest` between chunks to yield the CPU and the disk."""
@@ -61,9 +61,10 @@ class SnapshotStore:
     def is_there(self) -> bool:
         return NAME in self._files.names()
 
-    def open(self) -> File:
+    def open(self) -> tuple[File, SnapshotMeta]:
         """Open the current snapshot for reading. The open file stays valid if a newer snapshot replaces it."""
-        return self._files.open(NAME)
+        file = self._files.open(NAME)
+        return file, _meta(_Reader(file, self._files.path / NAME).header())
 
     def current(self) -> SnapshotMeta | None:
         """Verify the current snapshot and return its metadata, or None if there is none. Raises StorageDamaged."""
@@ -161,7 +162,10 @@ def verify(files: Files, name: str) -> SnapshotMeta:
             digest.update(file.read(min(_BLOCK, end - at), at=at))
         if end < 0 or file.read(digest.digest_size, at=end) != digest.digest():
             raise _damaged(path, "its checksum is wrong")
-        header = _Reader(file, path).header()
+        return _meta(_Reader(file, path).header())
+
+
+def _meta(header: _Header) -> SnapshotMeta:
     voters, learners = (
         {uid: Address(host, port) for uid, (host, port) in members.items()}
         for members in (header.members, header.learners)

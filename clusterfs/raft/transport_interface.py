@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
-from .messages import Message, OutOfBand
+from .messages import Message
 from .types import Address
 
 Outgoing = Message | dict[str, object]
@@ -26,10 +26,8 @@ def node_named(uid: str) -> Node:
 class RaftTransport(Transport):  # type: ignore[misc]
     def __init__(self) -> None:
         super().__init__(None, None, ())
-        # Hook for adding fields to the messages that pysyncobj builds.
-        self.amend: Callable[[Outgoing], Outgoing] = lambda message: message
-        # Suppresses Raft messages while the node cannot persist its state.
-        self.is_mute = False
+        # Takes the dicts that pysyncobj builds, which must wait for the disk.
+        self.on_request_vote: Callable[[Node, dict[str, object]], None] = lambda _node, _message: None
         # Called before the disconnect callback if the peer closed the connection, as it does when its process exits.
         self.on_closed: Callable[[Node], None] = lambda _node: None
         # Announced on connect. Peers with a different epoch are rejected.
@@ -39,9 +37,10 @@ class RaftTransport(Transport):  # type: ignore[misc]
 
     def send(self, node: Node, message: Outgoing) -> bool:
         """Send a message. False means that it was dropped; True does not guarantee delivery."""
-        if self.is_mute and not isinstance(message, OutOfBand):
-            return False
-        return self.transmit(node.id, self.amend(message))
+        if isinstance(message, dict) and message["type"] == "request_vote":
+            self.on_request_vote(node, message)
+            return True
+        return self.transmit(node.id, message)
 
     @abstractmethod
     def transmit(self, uid: str, message: Outgoing) -> bool: ...

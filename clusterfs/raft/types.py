@@ -102,6 +102,8 @@ class Options:
     batch_entries: int = 1024
     # Per-follower limit on queued commands, including `consensus.COMMAND_COST_BYTES` for each.
     forwarded_bytes: int = 32 * 2**20
+    # A follower takes no more entries while its disk is this far behind.
+    unsynced_bytes: int = 64 * 2**20
     # Maximum unacknowledged entries per follower.
     window_entries: int = 8192
     queue_bytes: int = 64 * 2**20
@@ -146,7 +148,7 @@ class Status:
     caught_up: bool
     # Why the replica stopped by itself, if it did.
     failure: str | None = None
-    # The log's disk is full, so this node is read-only until space is freed.
+    # The log's disk is full. This node does not count towards the quorum, and writes only through another leader.
     disk_full: bool = False
     # Members without a vote, and whether each is connected (as in `members`).
     learners: Mapping[str, bool] = field(default_factory=dict)
@@ -155,6 +157,12 @@ class Status:
     epoch: int = 0
     # The higher epoch that made the replica stop, or 0.
     superseded_by: int = 0
+    # The slowest write to the log of the last one to two minutes.
+    sync_s: float = 0.0
+    # The entries that the leader has committed and this node has not applied.
+    lag_entries: int = 0
+    # Members that this node, as the leader, has recently found to have lost entries that they had acknowledged.
+    lost_entries: tuple[str, ...] = ()
 
     @property
     def hosts(self) -> Mapping[str, str]:

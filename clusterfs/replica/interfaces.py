@@ -20,7 +20,8 @@ class ReplicaStatus(Protocol):
     - `missing`: voters that do not respond.
     - `failure`: why the replica stopped itself.
     - `superseded_by`: the higher epoch that made it stop, or 0.
-    - `disk_full`: the replica is read-only until space is freed.
+    - `disk_full`: the replica cannot write its log.
+    - `sync_s`, `lag_entries`, `lost_entries`: see `clusterfs.raft.Status`.
     """
 
     @property
@@ -55,6 +56,12 @@ class ReplicaStatus(Protocol):
     def epoch(self) -> int: ...
     @property
     def superseded_by(self) -> int: ...
+    @property
+    def sync_s(self) -> float: ...
+    @property
+    def lag_entries(self) -> int: ...
+    @property
+    def lost_entries(self) -> tuple[str, ...]: ...
 
 
 class LinkStatus(Protocol):

@@ -14,14 +14,13 @@ from dataclasses import dataclass
 from clusterfs.errors import to_error
 from clusterfs.state.commands import Envelope, LeaseRenew, Op, RaiseFormat, SessionRenew, encode, version_of
 from clusterfs.state.results import Done, Refusal, Result
+from kvorum._internal.timeouts import WRITE_TIMEOUT_S
 from kvorum.errors import Busy, DiskFull, KvorumError, NoQuorum, OutcomeUnknown, Unsupported
 
 from .interfaces import Consensus, ReplicaStatus
 from .state_machine import StoreMachine
 
-DEADLINE_S = 10.0
-# Timeout of one attempt. Several fit in a deadline, so that a command survives a leader failure.
-ATTEMPT_S = 3.0
+DEADLINE_S = WRITE_TIMEOUT_S
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,7 +109,7 @@ class Proposer:
                     remedy="check the current state before retrying",
                 )
             try:
-                answer = self._replica.propose(entry, deadline_s=min(left, ATTEMPT_S))
+                answer = self._replica.propose(entry, deadline_s=left)
             except NoQuorum as error:
                 if is_sent:
                     raise OutcomeUnknown(

@@ -44,6 +44,10 @@ class FaultyFile:
         self._before("allocate", self._name)
         self._inner.allocate(size)
 
+    def reserve(self, size: int) -> None:
+        self._before("allocate", self._name)
+        self._inner.reserve(size)
+
     def datasync(self) -> None:
         self._before("datasync", self._name)
         self._inner.datasync()

@@ -24,6 +24,7 @@ from clusterfs.raft.journal import FileLog
 from clusterfs.raft.membership import ConfChange
 from clusterfs.raft.messages import AnyMessage, Forward, ForwardReply, PreVoteReply, TimeoutNow, decode, encode
 from clusterfs.raft.reads import Read
+from clusterfs.raft.records import Record
 from clusterfs.raft.snapshot import SnapshotStore
 from clusterfs.raft.transport_interface import Outgoing, RaftTransport
 from clusterfs.raft.types import Address, Options, StateMachine, Superseded
@@ -63,11 +64,15 @@ class SimLog(FileLog):
             uid=node.uid,
             segment_bytes=sim.segment_bytes,
             memory_bytes=sim.memory_bytes,
+            reserve_segments=sim.reserve_segments,
             spawn=lambda work: sim.spawn(node.uid, work),
+            writer=lambda work: sim.write(node.uid, work),
+            clock=lambda: node.clock(sim.now),
         )
         self._checks = node.ledger.checks
         self._checks.boots(node.uid, node.durable, self)
-        self._note()
+        terms = [self._entries._base_term, *self._entries._terms]
+        node.durable = Durable(self.base_index, terms, self._term, self._voted_for)
 
     def take(self, ledger: Ledger) -> None:
         self._checks = ledger.checks
@@ -76,13 +81,10 @@ class SimLog(FileLog):
         super().add(command, idx, term)
         self._checks.added(self._node.uid, self, command, idx, term)
 
-    def sync(self) -> None:
-        super().sync()
-        self._note()
-
-    def _note(self) -> None:
-        terms = [self._entries._base_term, *self._entries._terms]
-        self._node.durable = Durable(self.base_index, terms, self._term, self._voted_for)
+    def _write(self, group: list[Record]) -> int:
+        place = super()._write(group)
+        self._node.durable = self._node.durable.after(group)
+        return place
 
 
 class SimExchange(RaftTransport):
@@ -229,6 +231,9 @@ class SimNode:
     # Maximum sync time. With `has_tail`, most syncs are fast and one in 100 takes 100 times as long.
     sync_s: float = 0.0
     has_tail: bool = False
+    # The least time of a write to the log, and when a hung disk continues.
+    least_write_s: float = 0.0
+    hangs_until: float = 0.0
 
     def clock(self, now: float) -> float:
         # A slow disk advances the clock in the middle of a tick.
@@ -260,6 +265,8 @@ class Sim:
         self._running = ""
         self.options = options
         self.segment_bytes, self.memory_bytes = 4096, 2048
+        self.reserve_segments = 0
+        self._is_in_background = False
         # Ledger of the current cluster; a recovery starts a new one.
         self.ledger = Ledger()
         # The replicated state machine. The default only records entry texts.
@@ -353,6 +360,21 @@ class Sim:
         when = self.now + self._luck_of(f"{uid} spawn").uniform(0, 0.5)
         self._work.append((when, len(self._work), uid, self.nodes[uid].life, work))
 
+    def write(self, uid: str, work: Callable[[], None]) -> None:
+        """Run a write to the log when the node's disk gets to it, unless the node crashes first."""
+        node = self.nodes[uid]
+        took = node.least_write_s + self._sync_time(node)
+        if node.consensus is None or not (took or node.hangs_until > self.now):
+            work()
+        else:
+            self._work.append((self.now + took, len(self._work), uid, node.life, work))
+
+    def _sync_time(self, node: SimNode) -> float:
+        if not node.sync_s:
+            return 0.0
+        luck = self._luck_of(node.uid)
+        return node.sync_s * (min(luck.paretovariate(1.0), MAX_TAIL) if node.has_tail else luck.random())
+
     def try_boot(self, uid: str) -> None:
         """Boot the node, tolerating another power loss or a full disk."""
         try:
@@ -378,9 +400,8 @@ class Sim:
         if luck.random() < self.crash_chance:
             self.say(f"{uid} ends {'after' if is_done else 'before'} {operation}")
             raise Crash
-        if node.sync_s and operation == "datasync" and is_done:
-            took = node.sync_s * (min(luck.paretovariate(1.0), MAX_TAIL) if node.has_tail else luck.random())
-            node.frozen_until = max(self.now, node.frozen_until) + took
+        if node.sync_s and operation == "datasync" and is_done and not self._is_in_background:
+            node.frozen_until = max(self.now, node.frozen_until) + self._sync_time(node)
 
     def crash(self, uid: str, *, power: bool | None = None) -> None:
         """Crash the node. `power` loses unsynced data; random by default."""
@@ -438,11 +459,18 @@ class Sim:
             # Messages sent before a recovery are dropped with their link.
             elif node.exchange is not None and source in node.exchange.up and ledger is node.ledger:
                 self._guarded(node, lambda e=node.exchange, s=source, m=message: e.receive(s, m))
-        due, self._work = [w for w in self._work if w[0] <= self.now], [w for w in self._work if w[0] > self.now]
-        for _, _, uid, life, work in due:
+        self._is_in_background = True
+        waiting, self._work = self._work, []
+        for item in waiting:
+            when, _, uid, life, work = item
             node = self.nodes[uid]
-            if node.life == life and node.consensus is not None:
+            if node.life != life or node.consensus is None:
+                continue
+            if max(when, node.hangs_until) <= self.now:
                 self._guarded(node, work)
+            else:
+                self._work.append(item)
+        self._is_in_background = False
         for node in self.alive():
             if node.frozen_until <= self.now and node.consensus is not None:
                 self._guarded(node, lambda c=node.consensus: c.doTick(0.0))
@@ -624,7 +652,7 @@ class Sim:
         self.cuts.clear()
         self.deaf.clear()
         for node in self.nodes.values():
-            node.frozen_until = node.sync_s = 0.0
+            node.frozen_until = node.sync_s = node.hangs_until = 0.0
             node.disk.is_full = False
             if node.consensus is None:
                 self.boot(node.uid)

@@ -8,8 +8,19 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol, Self
 
+import msgspec
+
+from clusterfs.raft import records
 from clusterfs.raft.journal import Log
-from clusterfs.raft.messages import AnyMessage, AppendReply, PreVote, PreVoteReply, RequestVote, VoteReply
+from clusterfs.raft.messages import (
+    AnyMessage,
+    AppendReply,
+    PreVote,
+    PreVoteReply,
+    RequestVote,
+    SnapshotReply,
+    VoteReply,
+)
 
 
 class Violation(AssertionError):
@@ -34,6 +45,26 @@ class Durable:
     @property
     def last_index(self) -> int:
         return self.base_index + len(self.terms) - 1
+
+    def after(self, batch: Iterable[records.Record]) -> "Durable":
+        """Return the state once a batch is synced."""
+        base, terms, term, voted_for = self.base_index, list(self.terms), self.term, self.voted_for
+        for record in batch:
+            if record.kind is records.Kind.commit:
+                continue
+            position = records.LogPosition
+            before = records.LogState(
+                position(base, terms[0]), position(base + len(terms) - 1, terms[-1]), term, voted_for, base
+            )
+            if record.kind is records.Kind.base:
+                before = msgspec.structs.replace(before, commit_index=before.last.index)
+            state = records.after(before, record)
+            if record.kind is records.Kind.restart:
+                terms = [state.base.term]
+            else:
+                terms = [*terms[state.base.index - base : state.last.index - base], state.last.term]
+            base, term, voted_for = state.base.index, state.term, state.voted_for
+        return Durable(base, terms, term, voted_for)
 
     def holds(self, index: int, term: int) -> bool:
         """True if the log or a snapshot has the entry."""
@@ -103,7 +134,10 @@ class Checks:
         if isinstance(message, PreVote | PreVoteReply):
             return
         term = getattr(message, "term", 0)
-        require(term <= disk.term, f"{uid} speaks in term {term}, and only {disk.term} is on its disk")
+        # A reply that promises nothing only shows which term the node has heard of.
+        is_empty = isinstance(message, SnapshotReply) or (isinstance(message, AppendReply) and not message.match)
+        is_empty = is_empty or (isinstance(message, VoteReply) and not message.granted)
+        require(is_empty or term <= disk.term, f"{uid} speaks in term {term}, and only {disk.term} is on its disk")
         candidate = uid if isinstance(message, RequestVote) else None
         if isinstance(message, VoteReply) and message.granted:
             candidate = target

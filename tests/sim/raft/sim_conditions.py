@@ -79,12 +79,15 @@ class Weather:
             ("leader freeze", self.freeze_leader),
             ("slow disk", self.slow_disk),
             ("stuttering disk", self.stuttering_disk),
+            ("hung disk", self.hung_disk),
+            ("all disks slow", self.slow_disks),
             ("full disk", self.full_disk),
             ("hand-over", self.hand_over),
         )
         self.faults = [fault for fault in every if luck.random() < 0.5] or [every[4]]
         sim.segment_bytes = luck.choice((1024, 4096, 65536))
         sim.memory_bytes = luck.choice((0, 500, 2**20))
+        sim.reserve_segments = luck.choice((0, 2))
         sim.found(luck.choice((3, 3, 3, 3, 4, 5, 5, 5)))
         sim.loss = luck.choice((0, 0, 0.02, 0.2))
         sim.doubling = luck.choice((0, 0, 0.1))
@@ -94,6 +97,7 @@ class Weather:
         drift = luck.choice((0, 0, 0.01, 0.1))
         for node in sim.nodes.values():
             self.set_clock(node, drift)
+            node.least_write_s = luck.choice((0, 0.001, 0.03))
         self.drift = drift
         for name in NETWORK:
             if name in without:
@@ -199,7 +203,7 @@ class Weather:
         self.sim.cuts.clear()
         self.sim.deaf.clear()
         for node in self.sim.nodes.values():
-            node.disk.is_full, node.sync_s = False, 0.0
+            node.disk.is_full, node.sync_s, node.hangs_until = False, 0.0, 0.0
         self.sim.say("the network is whole, the disks are well")
 
     def crash_any(self) -> None:
@@ -237,6 +241,17 @@ class Weather:
         node = self.luck.choice((self.leading(), self.some()))
         node.sync_s, node.has_tail = self.luck.choice((0.001, 0.004, 0.02)), True
         self.sim.say(f"{node.uid}'s disk takes {node.sync_s} s, and seldom up to a thousand times as long")
+
+    def hung_disk(self) -> None:
+        node = self.luck.choice((self.leading(), self.some()))
+        node.hangs_until = self.sim.now + self.luck.choice((1.0, 4.0, 120.0))
+        self.sim.say(f"{node.uid}'s disk hangs for {node.hangs_until - self.sim.now:.0f} s")
+
+    def slow_disks(self) -> None:
+        seconds = self.luck.choice((0.3, 0.8, 2.0))
+        for node in self.sim.nodes.values():
+            node.sync_s, node.has_tail = seconds, False
+        self.sim.say(f"every disk takes up to {seconds} s")
 
     def full_disk(self) -> None:
         node = self.some()
@@ -358,6 +373,7 @@ def options_of(luck: random.Random, *, has_store: bool) -> Options:
         keep_entries=luck.choice((0, 3, 10)),
         promote_lag_entries=luck.choice((3, 50, 200)),
         batch_entries=luck.choice((1, 16, 1024)),
+        unsynced_bytes=luck.choice((5000, 2**26, 2**26)),
         snapshot_chunk_bytes=piece,
         snapshot_window_bytes=piece * 8,
         # Durability and read consistency must not depend on an isolated leader stepping down.

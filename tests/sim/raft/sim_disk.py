@@ -125,6 +125,8 @@ class SimFile:
                 raise OSError(errno.ENOSPC, "no space left in the simulation")
             self._put(bytes(size - start), start)
 
+    reserve = allocate
+
     def datasync(self) -> None:
         self._watch("datasync", self._name, False)
         self._inode.durable, self._inode.undone = bytes(self._inode.data), []

@@ -10,6 +10,7 @@ from clusterfs.raft.conf_change import READY
 from clusterfs.raft.consensus import Consensus
 from clusterfs.raft.core import Core
 from clusterfs.raft.elections import Elections
+from clusterfs.raft.entries import Span
 from clusterfs.raft.journal import FileLog, Log
 from clusterfs.raft.membership import ConfChange, Configurations
 from clusterfs.raft.messages import AppendEntries, AppendReply, RequestVote, SnapshotChunk
@@ -23,12 +24,15 @@ Mutation = Callable[[pytest.MonkeyPatch], None]
 
 
 def acknowledges_before_the_sync(patch: pytest.MonkeyPatch) -> None:
-    def flush(self: Replication) -> None:
-        acks, self._acks = self._acks, {}
-        for node, ack in acks.items():
-            self.exchange.send(node, ack)
+    patch.setattr(FileLog, "synced_index", property(lambda self: self.last_index))
 
-    patch.setattr(Replication, "_flush", flush)
+
+def counts_entries_that_are_being_replaced(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(FileLog, "_diverges_after", lambda _self, _index: None)
+
+
+def acknowledges_before_the_term_is_synced(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(FileLog, "synced_term", property(lambda self: self.getCurrentTerm()))
 
 
 def never_syncs_data(patch: pytest.MonkeyPatch) -> None:
@@ -68,10 +72,7 @@ def votes_twice(patch: pytest.MonkeyPatch) -> None:
 
 
 def votes_before_it_is_on_disk(patch: pytest.MonkeyPatch) -> None:
-    def wrong(self: Log, term: int, voted_for: str | None) -> None:
-        self._term, self._voted_for = term, voted_for
-
-    patch.setattr(Log, "setCurrentTerm", wrong)
+    patch.setattr(Elections, "_hold", lambda self, node, message: self.exchange.send(node, message))
 
 
 def votes_for_anybody(patch: pytest.MonkeyPatch) -> None:
@@ -83,19 +84,9 @@ def leads_without_a_majority(patch: pytest.MonkeyPatch) -> None:
 
 
 def stands_without_asking(patch: pytest.MonkeyPatch) -> None:
-    """pysyncobj reads the clock again later, so a slow disk can make the deadline pass in between."""
-    flush, right = Replication._flush, Elections._prepare_election
-    begun: dict[str, float] = {}
-
-    def slow(self: Replication) -> None:
-        begun[self.uid] = self._now()
-        flush(self)
-
-    def wrong(self: Elections, now: float) -> None:
-        right(self, begun.get(self.uid, now))
-
-    patch.setattr(Replication, "_flush", slow)
-    patch.setattr(Elections, "_prepare_election", wrong)
+    """pysyncobj reads the clock again later, so the deadline can pass in between."""
+    right = Elections._prepare_election
+    patch.setattr(Elections, "_prepare_election", lambda self, now: right(self, now - 0.05))
     patch.setattr(Elections, "_SyncObj__connectedToAnyone", lambda self: bool(self._SyncObj__connectedNodes))
 
 
@@ -201,19 +192,10 @@ def reads_before_the_terms_first_commit(patch: pytest.MonkeyPatch) -> None:
 
 
 def counts_its_own_copy_before_it_is_synced(patch: pytest.MonkeyPatch) -> None:
-    """Skip the leader's sync, except when a segment fills."""
-    right = Consensus._checkCommandsToApply
-
-    def wrong(self: Consensus) -> None:
-        sync = self.log.sync
-        if self._isLeader():
-            self.log.sync = lambda: None  # type: ignore[method-assign]
-        try:
-            right(self)
-        finally:
-            self.log.sync = sync  # type: ignore[method-assign]
-
-    patch.setattr(Consensus, "_checkCommandsToApply", wrong)
+    """Let pysyncobj's commit loop see every entry."""
+    patch.setattr(
+        Log, "__getitem__", lambda self, item: Span(self._entries, self.base_index, self.last_index + 1)[item]
+    )
 
 
 def counts_learners(patch: pytest.MonkeyPatch) -> None:
@@ -255,8 +237,8 @@ def confirms_what_another_leader_had_sent(patch: pytest.MonkeyPatch) -> None:
     """Acknowledge the follower's last index instead of the match index."""
     right = Replication._acknowledge
 
-    def wrong(self: Replication, node: Node, _match: int, sent_at: float) -> None:
-        right(self, node, self.log.last_index, sent_at)
+    def wrong(self: Replication, node: Node, _match: int, sent_at: float, **options: bool) -> None:
+        right(self, node, self.log.last_index, sent_at, **options)
 
     patch.setattr(Replication, "_acknowledge", wrong)
 
@@ -291,6 +273,8 @@ def goes_on_under_the_old_epoch(patch: pytest.MonkeyPatch) -> None:
 # Number of seeds within which each mutation must be caught.
 MUTATIONS: dict[Mutation, int] = {
     acknowledges_before_the_sync: 20,
+    counts_entries_that_are_being_replaced: 240,
+    acknowledges_before_the_term_is_synced: 60,
     never_syncs_data: 20,
     never_syncs_names: 60,
     cuts_without_a_conflict: 60,

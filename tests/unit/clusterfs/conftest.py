@@ -43,6 +43,9 @@ class FakeStatus:
     epoch: int = 0
     superseded_by: int = 0
     disk_full: bool = False
+    sync_s: float = 0.0
+    lag_entries: int = 0
+    lost_entries: tuple = ()
 
 
 @dataclass

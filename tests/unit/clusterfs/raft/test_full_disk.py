@@ -1,8 +1,9 @@
-"""A node with a full disk becomes read-only, reports it, loses nothing and recovers automatically."""
+"""A node with a full disk writes only through others, reports it, loses nothing and recovers automatically."""
 
 import errno
 import os
 import threading
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -48,18 +49,16 @@ def test_full_leader_transfers_leadership_and_recovers(cluster: Cluster, disks: 
     full = cluster.leader()
     cluster.replicas[full].propose(b"before", deadline_s=5)
     disks.full.add(full)
-    with pytest.raises((DiskFull, OutcomeUnknown)):
+    with suppress(DiskFull, OutcomeUnknown):  # between two leaders
         cluster.replicas[full].propose(b"unlucky", deadline_s=5)
     until(lambda: cluster.replicas[full].status().disk_full)
     status = cluster.replicas[full].status()
     assert status.failure is None and status.role in (Role.follower, Role.candidate)
     assert cluster.changes[full][-1].disk_full, "must notify listeners"
     other = next(uid for uid in uids if uid != full)
-    with pytest.raises(DiskFull, match="no space") as caught:
-        cluster.replicas[full].propose(b"refused", deadline_s=5)
-    assert "free space" in caught.value.remedy
+    until(lambda: cluster.replicas[full].status().is_quorate)
     for number in range(20):
-        cluster.replicas[other].propose(b"meanwhile %d" % number, deadline_s=10)
+        cluster.replicas[full].propose(b"meanwhile %d" % number, deadline_s=10)
     assert cluster.machines[full].entries[:1] == ["before"], "reads must work"
     disks.full.clear()
     until(lambda: not cluster.replicas[full].status().disk_full)
@@ -89,11 +88,11 @@ def test_full_leader_transfers_to_best_follower_and_stops_voting(
     alone.say("n3", AppendReply(term, True, last, last, 0, alone.sim.now))
     alone.say("n2", AppendReply(term, True, last - 1, last - 1, 0, alone.sim.now))
 
-    def no_space() -> None:
+    def no_space(_group) -> None:
         raise DiskFull("no space")
 
     with monkeypatch.context() as patch:
-        patch.setattr(alone.raft.log, "sync", no_space)
+        patch.setattr(alone.raft.log, "_write", no_space)
         answers: list[int] = []
         alone.raft.submit(Command(REGULAR + b"x", lambda _value, reason: answers.append(reason)))
         alone.exchange.sent.clear()
@@ -106,8 +105,7 @@ def test_full_leader_transfers_to_best_follower_and_stops_voting(
             assert alone.say("n2", RequestVote(term + 5, last + 9, term + 4, transfer=True)) == []
     alone.tick(1.1)
     assert alone.raft.full is None
-    (reply,) = alone.say("n2", RequestVote(term + 5, last + 9, term + 4, transfer=True))
-    assert isinstance(reply, VoteReply) and reply.granted
+    assert ("n2", VoteReply(term + 5, True)) in alone.exchange.sent
 
 
 def test_full_follower_does_not_block_writes(cluster: Cluster, disks: Disks) -> None:
@@ -124,6 +122,19 @@ def test_full_follower_does_not_block_writes(cluster: Cluster, disks: Disks) -> 
     cluster.settled(entries)
 
 
+def test_writes_fail_at_once_if_a_majority_is_full(cluster: Cluster, disks: Disks) -> None:
+    uids = cluster.found(3)
+    leader = cluster.leader()
+    disks.full |= set(uids) - {leader}
+    with pytest.raises(OutcomeUnknown):
+        cluster.replicas[leader].propose(b"unlucky", deadline_s=1)
+    until(lambda: not any(cluster.replicas[uid].status().is_quorate for uid in uids))
+    with pytest.raises(DiskFull):
+        cluster.replicas[min(disks.full)].propose(b"refused", deadline_s=5)
+    disks.full.clear()
+    cluster.replicas[leader].propose(b"after", deadline_s=10)
+
+
 def test_a_lone_node_refuses_writers_until_there_is_space(cluster: Cluster, disks: Disks) -> None:
     (uid,) = cluster.found(1)
     replica = cluster.replicas[uid]
@@ -132,7 +143,7 @@ def test_a_lone_node_refuses_writers_until_there_is_space(cluster: Cluster, disk
     with pytest.raises((DiskFull, OutcomeUnknown)):
         replica.propose(b"unlucky", deadline_s=5)
     for _ in range(3):
-        with pytest.raises(DiskFull):
+        with pytest.raises(DiskFull, match="no space"):
             replica.propose(b"refused", deadline_s=5)
     disks.full.clear()
     until(lambda: not replica.status().disk_full)

@@ -438,7 +438,8 @@ def test_failed_sync_makes_later_syncs_fail(tmp_path: Path) -> None:
     with pytest.raises(OSError, match="after an earlier I/O error"):
         log.sync()
     with pytest.raises(OSError, match="after an earlier I/O error"):
-        log.setRaftCommitIndex(1)
+        log.flush()
+    assert log.synced_index == 0
 
 
 @pytest.mark.parametrize("operation", ["write", "create", "allocate"])
@@ -535,13 +536,22 @@ def test_vote_is_synced_and_granted_once_per_term(tmp_path: Path) -> None:
         log.setCurrentTerm(3, None)
 
 
-def test_commit_syncs_entry_first(tmp_path: Path) -> None:
-    files = FaultyFiles(tmp_path)
-    log = opened(files)
-    files.done.clear()
+def test_an_entry_counts_only_when_its_write_has_finished(tmp_path: Path) -> None:
+    jobs = []
+    log = FileLog(FaultyFiles(tmp_path), uid="n1", writer=jobs.append)
     log.add(b"\x00a", 1, 1)
-    log.setRaftCommitIndex(1)
-    assert [operation for operation, _name in files.done] == ["write", "datasync"]
+    log.add(b"\x00b", 2, 1)
+    log.flush()
+    assert (log.synced_index, list(log[1:])) == (0, [])
+    log.truncate(2)
+    log.add(b"\x00c", 2, 2)
+    jobs.pop()()
+    log.flush()
+    assert (log.synced_index, list(log[1:])) == (1, [(b"\x00a", 1, 1)]), "the disk has another second entry"
+    jobs.pop()()
+    log.flush()
+    assert (log.synced_index, log.is_synced, jobs) == (2, True, [])
+    log.close()
 
 
 def test_offsets_beyond_4_gib_work(tmp_path: Path) -> None:

@@ -286,14 +286,19 @@ def test_an_entry_is_applied_once(alone: Alone) -> None:
 
 
 def test_entries_get_one_ack_after_sync(alone: Alone) -> None:
-    log = alone.raft.log
-    synced: list[int] = []
-    sync = log.sync
-    log.sync = lambda: (synced.append(len(alone.exchange.sent)), sync())[1]  # type: ignore[method-assign]
+    """The simulator checks each message against the disk."""
     alone.say("n2", *(alone.append(at, alone.entries(at + 1, at + 1), commit=3) for at in range(3, 9)))
     replies = [message for _, message in alone.exchange.sent if isinstance(message, AppendReply)]
     assert [(reply.ok, reply.match) for reply in replies] == [(True, 9)]
-    assert synced[0] == 0 and alone.sim.nodes["n1"].durable.last_index == 9
+    assert alone.sim.nodes["n1"].durable.last_index == 9
+
+
+def test_a_heartbeat_is_answered_during_a_sync(alone: Alone) -> None:
+    alone.say("n2", alone.append(3, [], commit=3))
+    alone.sim.nodes["n1"].least_write_s = 60
+    assert not alone.say("n2", alone.append(3, alone.entries(4, 5), commit=3))
+    (reply,) = alone.say("n2", alone.append(5, [], commit=4))
+    assert (reply.ok, reply.match, reply.received, alone.raft.raftLastApplied) == (True, 3, 5, 4)
 
 
 def test_forwarded_membership_entry_is_refused(alone: Alone) -> None:

@@ -77,7 +77,7 @@ def test_keepalives_cause_no_raft_ticks(single: Address, cluster: Cluster, monke
     until(lambda: not Stranger(single, tls).is_turned_away(), what="a welcome")
     with Stranger(single, tls).sock as link:
         link.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        ticks, begin = count_calls(monkeypatch, Consensus, "_tick"), time.monotonic()
+        ticks, begin = count_calls(monkeypatch, Consensus, "_onTick"), time.monotonic()
         for _ in range(200):
             link.sendall(struct.pack(">I", 0))
             time.sleep(0.002)
