@@ -88,3 +88,28 @@ def test_power_cut_fails_the_vm_over(hosts, shared):
         print(f"first write {outage_s:.1f} s after the power cut; start task {start['endtime'] - start['starttime']} s")
         # The guest's firmware runs after the task has ended, under two levels of emulation.
         assert outage_s < TAKEOVER_S + start["endtime"] - start["starttime"] + FIRMWARE_S
+
+
+def test_a_host_keeps_its_lease_while_guests_use_all_of_it(hosts, shared):
+    n1, n2, _ = hosts
+    memory = "python3 -c 'x = []\nwhile True: x.append(b\"x\" * 2**22)'"
+    disk = "dd if=/dev/zero of=/var/lib/vz/load bs=1M count=256 conv=fsync"
+    loads = {**{f"cpu{number}": "sha256sum /dev/zero" for number in range(16)}, "memory": memory, "disk": disk}
+    with guests.vm(n2, 123, shared):
+        guests.add_to_ha(n2, "vm:123")
+        boot = guests.boot_id(n2, 123)
+        for name, value in (("cpu.weight", "10000"), ("io.weight", "default 10000"), ("memory.min", str(256 << 20))):
+            assert n2.run(f"cat /sys/fs/cgroup/kvorum.slice/{name}") == value
+        assert "kvorum.slice" in n2.run("systemctl show -P ControlGroup kvorum-clusterfs")
+        incidents = n2.attempt("cat /var/lib/kvorum/keeper/records/*").stdout
+        # In the guests' slice, and the first choice of the OOM killer, so that the load ends and begins again.
+        options = "--collect --slice machine.slice -p Restart=always -p StartLimitIntervalSec=0 -p OOMScoreAdjust=1000"
+        try:
+            for name, command in loads.items():
+                n2.run(f"systemd-run {options} --unit load-{name} {command}")
+            end = int(n1.run("date +%s")) + 2 * TAKEOVER_S
+            wait_for(lambda: int(n1.run("date +%s")) > end, "twice the takeover time", timeout_s=1200)
+        finally:
+            n2.run("systemctl stop 'load-*'; rm -f /var/lib/vz/load")
+        assert n2.attempt("cat /var/lib/kvorum/keeper/records/*").stdout == incidents
+        assert guests.boot_id(n2, 123) == boot
