@@ -78,7 +78,8 @@ fault: $(STAMP)/dev ## inject faults into real store daemons: make fault MINUTES
 	$(BIN)/python tests/fault/fault_run.py --minutes $(or $(MINUTES),10) --nodes $(or $(NODES),3) $(if $(SEED),--seed $(SEED))
 
 fault-ha: $(STAMP)/dev ## inject faults into lab nodes with HA guests: make fault-ha ROUNDS=2 PROFILE=fast SEED=7
-	$(BIN)/python tests/fault_ha/fault_ha_run.py --rounds $(or $(ROUNDS),10) --profile $(or $(PROFILE),both) $(if $(SEED),--seed $(SEED))
+	$(BIN)/python tests/fault_ha/fault_ha_run.py --rounds $(or $(ROUNDS),10) --profile $(or $(PROFILE),both) $(if $(SEED),--seed $(SEED)) \
+	    --conditions "$(or $(CONDITIONS),all)"
 
 test-store: $(STAMP)/dev ## run all store tests
 	$(BIN)/python -m pytest --soak tests/unit/clusterfs tests/property tests/stock tests/sim/raft \

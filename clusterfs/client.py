@@ -16,13 +16,14 @@ import grpc.aio
 
 from clusterfs.listing import Listing as Listing  # noqa: PLC0414 - re-exported
 from clusterfs.listing import ListingCopy
+from kvorum._internal.timeouts import WRITE_TIMEOUT_S
 from kvorum.errors import KvorumError, Unreachable
 from kvorum.node import CLUSTERFS_SOCKET
 from kvorum.rpc import from_rpc_error
 from kvorum.v1 import replica_pb2, replica_pb2_grpc, status_pb2, status_pb2_grpc, store_pb2, store_pb2_grpc
 
 READ_S = 5.0
-WRITE_S = 10.0
+WRITE_S = WRITE_TIMEOUT_S
 # Adding a member includes waiting for it to connect and catch up.
 MEMBER_S = 60.0
 ACTIVATE_S = 30.0

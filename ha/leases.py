@@ -16,6 +16,8 @@ from kvorum.errors import InvalidInput
 
 # Allowance for one renewal round trip, since a stall may begin just before a renewal is due.
 MARGIN_S = 0.5
+# Every sync on every node may take this share of `Profile.tolerates_s` without a guest being paused.
+TOLERATED_SYNC_SHARE = 0.25
 # Maximum watchdog timeout, which bounds the takeover time.
 WATCHDOG_MAX_S = 60.0
 

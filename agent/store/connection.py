@@ -11,6 +11,7 @@ from typing import Any
 
 import grpc
 
+from kvorum._internal.timeouts import WRITE_TIMEOUT_S
 from kvorum.errors import NotFound, Unreachable
 from kvorum.rpc import from_rpc_error
 from kvorum.v1 import store_pb2
@@ -25,7 +26,6 @@ AUTHOR_KEY = "kvorum-author"
 SOURCE_KEY = "kvorum-source"
 
 READ_TIMEOUT_S = 5.0
-WRITE_TIMEOUT_S = 15.0
 # How long a call waits for clusterfs to start or restart.
 CONNECT_WAIT_S = 3.0
 

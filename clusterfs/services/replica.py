@@ -15,15 +15,15 @@ from clusterfs.replica.recovery import RecoveryPlan
 from clusterfs.replica.state_machine import LeaseView
 from clusterfs.services.calls import author, deadline, unary_handler
 from clusterfs.state.commands import SLOT_VERSION, VERSION, LeaseAcquire, LeaseFence, LeaseRenew, LeaseRest
-from clusterfs.state.membership import Member, RemovedMember
+from clusterfs.state.membership import Member, RemovedMember, last_renewal_sent_ms
 from kvorum.cluster_links import priority_of
-from kvorum.errors import Refused
+from kvorum.errors import OutcomeUnknown, Refused
 from kvorum.ids import parse_node_name, parse_node_uid
 from kvorum.node import NODE_REMOVED
 from kvorum.v1 import replica_pb2, replica_pb2_grpc
 
 JOIN_S = 60.0
-NO_SPACE = "no space for the log: this node is read-only until space is freed"
+NO_SPACE = "no space for the log: this node does not count towards the quorum until space is freed"
 
 
 class ReplicaService(replica_pb2_grpc.ReplicaServiceServicer):
@@ -78,6 +78,9 @@ class ReplicaService(replica_pb2_grpc.ReplicaServiceServicer):
             supported_log_format=VERSION,
             failure=removed or status.failure or (NO_SPACE if status.disk_full else ""),
             links_error=links.error,
+            sync_seconds=status.sync_s,
+            lag_entries=status.lag_entries,
+            lost_entries_uids=status.lost_entries,
         )
         if links.addresses:
             for member in response.members:
@@ -165,18 +168,18 @@ class ReplicaService(replica_pb2_grpc.ReplicaServiceServicer):
         running = self._daemon.running
         # Omit the slot until all members support it. The response tells the holder not to rely on it.
         slot = request.slot if request.slot and running.may_write(SLOT_VERSION) else ""
-        done = running.proposer.execute(
-            LeaseRenew(
-                request.uid,
-                request.incarnation,
-                request.sent_ms,
-                request.terms.pause_after_ms,
-                request.terms.takeover_after_ms,
-                slot,
-            ),
-            author(context),
-            deadline_s=deadline(context),
+        terms = request.terms
+        op = LeaseRenew(
+            request.uid, request.incarnation, request.sent_ms, terms.pause_after_ms, terms.takeover_after_ms, slot
         )
+        try:
+            done = running.proposer.execute(op, author(context), deadline_s=deadline(context))
+        except OutcomeUnknown:
+            earlier_ms = last_renewal_sent_ms(running.machine.state.leases.get(request.uid), request.incarnation)
+            # Without quorum the call fails early, and the holder must see why.
+            if not (request.accepts_earlier and earlier_ms and running.quorum.is_quorate):
+                raise
+            return replica_pb2.RenewLeaseResponse(earlier_sent_ms=earlier_ms)
         next_in_ms = _next_in_ms(request, running.machine.leases())
         return replica_pb2.RenewLeaseResponse(renewal=done.number, next_in_ms=next_in_ms, slot=slot)
 

@@ -184,6 +184,12 @@ def lease(
     return {**leases, op.uid: after}, Done(index=index, number=number)
 
 
+def last_renewal_sent_ms(held: Lease | None, incarnation: int) -> int:
+    """Return when the holder sent the newest applied renewal of a valid incarnation, on its own clock, or 0."""
+    is_valid = held is not None and held.incarnation == incarnation and not (held.fenced or held.resting)
+    return held.sent_ms if held is not None and is_valid else 0
+
+
 def leases_after_removal(leases: Leases, uid: str) -> Leases:
     """Drop a removed member's lease, unless it is also renewed through a slot.
 

@@ -17,6 +17,9 @@ killed.
 Each call carries the profile's timeouts, which other nodes use. A longer profile takes effect once a call with it is
 acknowledged; a shorter one as soon as such a call is *sent*.
 
+On slow disks, a renewal is committed only after its call has timed out. The response then names an earlier renewal that
+is committed (`Delayed`), and the next is sent at once, so several are on their way to the disk.
+
 A response may suggest a time for the next renewal, so that one disk write covers all nodes. The hint can only make it
 earlier.
 
@@ -40,6 +43,12 @@ from .slot_path import NO_SLOT, SlotPath
 # Retry failed calls before the next renewal is due. A store without quorum fails fast, and after a stall the profile
 # leaves only half a second for a response (`leases.MARGIN_S`).
 RETRY_S = 0.2
+# With nothing to do but feed the watchdog. It must stay below `leases.MARGIN_S`, or a tolerated stall resets the host.
+TICK_IDLE_S = 0.25
+TICK_LIVE_S = 0.1
+TICK_ENDING_S = 0.03
+# Minimum sleep, roughly the timer's resolution.
+TICK_MIN_S = 0.001
 
 
 class State(Struct, frozen=True):
@@ -66,6 +75,8 @@ class State(Struct, frozen=True):
     profile: Profile = DEFAULT
     spoken: Profile = DEFAULT
     wanted: Profile = DEFAULT
+    # Every renewal that was sent after this time announced `spoken`.
+    spoken_since: float = 0.0
     slot: SlotPath = NO_SLOT
     cause: str = "the keeper has just started"
 
@@ -88,6 +99,15 @@ class Renewed:
     next_in_s: float = 0.0
     # The slot file ID that the store recorded for this renewal.
     slot: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Delayed:
+    """The call timed out, but the renewal that was sent at `sent_at` is committed."""
+
+    sent_at: float
+    incarnation: int
+    cause: str = "the store is slow to commit"
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,7 +173,7 @@ class Left:
     """This node has left the cluster, so other nodes may start its guests at any time."""
 
 
-Event = Tick | Renewed | Acquired | Released | Refused | Failed | Written | NotWritten | GuestsLoaded | Left
+Event = Tick | Renewed | Delayed | Acquired | Released | Refused | Failed | Written | NotWritten | GuestsLoaded | Left
 
 
 # Actions
@@ -229,6 +249,7 @@ def initial(previous: LeaseState, now: float, *, uid: str) -> State:
             profile=profile,
             spoken=profile,
             wanted=profile,
+            spoken_since=now,
             cause="resumed the previous keeper's lease",
         )
     start = State(profile=profile, spoken=profile, wanted=profile)
@@ -280,21 +301,8 @@ def step(state: State, event: Event, now: float) -> tuple[State, tuple[Action, .
 
 def _take(state: State, event: Event, now: float) -> tuple[State, tuple[Action, ...]]:
     match event:
-        case Renewed():
-            state = replace(state, calling_since=None)
-            if event.incarnation != state.incarnation or state.phase not in (LIVE, PAUSED):
-                return state, ()
-            # Calls are sequential, so this response belongs to the most recent one.
-            state = replace(state, anchor=max(state.anchor, event.sent_at), profile=state.spoken)
-            state = replace(state, slot=slot_path.renewal_acknowledged(state.slot, event.slot))
-            if state.wanted != state.spoken:
-                state = replace(state, spoken=state.wanted, next_call_at=now)
-            elif state.phase == LIVE:
-                hinted = event.sent_at + next_after_s(event.next_in_s, state.spoken.renew_period_s)
-                state = replace(state, next_call_at=min(state.next_call_at, hinted))
-            if state.phase == PAUSED and now - state.anchor < state.profile.pause_after_s:
-                return replace(state, phase=LIVE, cause="lease renewal has recovered"), (Resume(),)
-            return state, ()
+        case Renewed() | Delayed():
+            return _renewed(replace(state, calling_since=None), event, now)
         case Acquired():
             state = replace(state, calling_since=None)
             # Ignore a late response. The next attempt acquires a newer incarnation.
@@ -342,6 +350,48 @@ def _take(state: State, event: Event, now: float) -> tuple[State, tuple[Action, 
             return replace(state, phase=KILLED, has_left=True, ending_since=now, cause=cause), ()
         case Tick():
             return state, ()
+
+
+def _renewed(state: State, event: Renewed | Delayed, now: float) -> tuple[State, tuple[Action, ...]]:
+    if event.incarnation != state.incarnation or state.phase not in (LIVE, PAUSED):
+        return state, ()
+    state = replace(state, anchor=max(state.anchor, event.sent_at))
+    if isinstance(event, Delayed):
+        # Not at once if the call has returned early, which would make this a busy loop.
+        asked_at = state.next_call_at - state.spoken.renew_period_s
+        state = replace(state, next_call_at=max(now, asked_at + RETRY_S))
+    else:
+        state = replace(state, slot=slot_path.renewal_acknowledged(state.slot, event.slot))
+        if state.phase == LIVE:
+            hinted = event.sent_at + next_after_s(event.next_in_s, state.spoken.renew_period_s)
+            state = replace(state, next_call_at=min(state.next_call_at, hinted))
+    # Calls are sequential, so a timely response belongs to the most recent one.
+    if isinstance(event, Renewed) or event.sent_at > state.spoken_since:
+        state = replace(state, profile=state.spoken)
+        if state.wanted != state.spoken:
+            state = replace(state, spoken=state.wanted, spoken_since=now, next_call_at=now)
+    if state.phase == PAUSED and now - state.anchor < state.profile.pause_after_s:
+        return replace(state, phase=LIVE, cause="lease renewal has recovered"), (Resume(),)
+    return state, ()
+
+
+def deadline_s(call: Renew | Acquire | Release) -> float:
+    """Return a call's timeout. Repeating an acquisition would supersede it, so it may take as long as it is useful."""
+    if isinstance(call, Release):
+        return DEFAULT.call_deadline_s
+    if isinstance(call, Acquire):
+        return call.profile.pause_after_s - call.profile.renew_period_s
+    return call.profile.call_deadline_s
+
+
+def tick_s(state: State, now: float) -> float:
+    """Return the time to sleep: one tick, or less if a renewal is due, to keep renewals aligned across nodes."""
+    if state.phase == NONE and not state.sids:
+        # There are no guests to guard or kill, and the store's response ends the sleep.
+        return TICK_LIVE_S if state.is_wanted else TICK_IDLE_S
+    if state.phase != LIVE:
+        return TICK_ENDING_S
+    return max(TICK_MIN_S, min(TICK_IDLE_S if is_idle(state, now) else TICK_LIVE_S, due_in_s(state, now)))
 
 
 def next_after_s(hint_s: float, period_s: float) -> float:
@@ -420,7 +470,7 @@ def _verify_stopped(state: State, tick: Tick, now: float) -> tuple[State, tuple[
 
 
 def _call(state: State, now: float) -> tuple[State, tuple[Action, ...]]:
-    """Issue the next lease call if it is due. At most one is in flight, and it times out before the next is due."""
+    """Issue the next lease call if it is due. At most one is in flight."""
     if state.has_left or state.calling_since is not None or now < state.next_call_at:
         return state, ()
     if state.phase in (LIVE, PAUSED):

@@ -15,7 +15,7 @@ from typing import Protocol
 import msgspec
 
 from ha.lease_state import GUESTS_FILE, LIVE, NONE, STATE_FILE, LeaseState, boot_id, boottime, read
-from ha.leases import DEFAULT, Profile, strictest
+from ha.leases import Profile, strictest
 from ha.slot.eligibility import SlotConfig
 from kvorum.errors import InvalidInput
 
@@ -27,12 +27,6 @@ from .watchdog import Watchdog
 
 log = logging.getLogger("kvorum-keeper")
 
-# With nothing to do but feed the watchdog. It must stay below `leases.MARGIN_S`, or a tolerated stall resets the host.
-TICK_IDLE_S = 0.25
-TICK_LIVE_S = 0.1
-TICK_ENDING_S = 0.03
-# Minimum sleep, roughly the timer's resolution.
-TICK_MIN_S = 0.001
 # Record the reason this long before a host reset, so that the reset need not wait for the disk.
 RESET_RECORD_LEAD_S = 1.0
 # Minimum loop delay to record, and how long to keep it.
@@ -63,7 +57,7 @@ class WorkerConnection(Protocol):
 
     @property
     def slots(self) -> SlotConnection | None: ...
-    def ask(self, call: Call, *, rest_deadline_s: float) -> None: ...
+    def ask(self, call: Call) -> None: ...
     def wait(self, timeout_s: float) -> core.Event | None: ...
 
 
@@ -134,7 +128,7 @@ class Guard:
         self._load_first()
         while not self.is_stopping:
             self._tick()
-            event = self._wait(self._pause_s())
+            event = self._wait(core.tick_s(self._state, boottime()))
             if isinstance(event, core.Left):
                 return
             if isinstance(event, core.Acquired):
@@ -149,17 +143,6 @@ class Guard:
                 return
         self._disarm_if_idle()
 
-    def _pause_s(self) -> float:
-        """Return the time to sleep: one tick, or less if a renewal is due, to keep renewals aligned across nodes."""
-        if self._state.phase == NONE and not self._state.sids:
-            # There are no guests to guard or kill, and the store's response ends the sleep.
-            return TICK_LIVE_S if self._state.is_wanted else TICK_IDLE_S
-        if self._state.phase != LIVE:
-            return TICK_ENDING_S
-        now = boottime()
-        tick_s = TICK_IDLE_S if core.is_idle(self._state, now) else TICK_LIVE_S
-        return max(TICK_MIN_S, min(tick_s, core.due_in_s(self._state, now)))
-
     def end(self) -> None:
         """Kill all HA guests after the node has left the cluster, then disarm the watchdog.
 
@@ -170,7 +153,7 @@ class Guard:
         self._step(core.Left())
         while self._state.phase != NONE and not self.is_stopping:
             self._tick()
-            self._wait(TICK_ENDING_S)
+            self._wait(core.TICK_ENDING_S)
         if self._state.phase == NONE:
             self._disarm("this node has left its cluster, and no HA guest is left")
             GUESTS_FILE.unlink(missing_ok=True)
@@ -213,8 +196,8 @@ class Guard:
         now = boottime()
         if event is None:
             self.lateness.note(now, now - began - timeout_s)
-        elif isinstance(event, core.Failed | core.Renewed | core.Acquired):
-            failure = event.cause if isinstance(event, core.Failed) else ""
+        elif isinstance(event, core.Failed | core.Delayed | core.Renewed | core.Acquired):
+            failure = event.cause if isinstance(event, core.Failed | core.Delayed) else ""
             self._renewals.append((self._asked_at, now - self._asked_at, failure))
         return event
 
@@ -240,7 +223,7 @@ class Guard:
         # calls last, so that a restarted keeper finds a state that already reflects what they announce.
         for call in self._perform(actions):
             self._asked_at = boottime()
-            self._line.ask(call, rest_deadline_s=DEFAULT.call_deadline_s)
+            self._line.ask(call)
 
     def _perform(self, actions: tuple[core.Action, ...]) -> Iterator[Call]:
         """Execute local actions, publish the state, then yield the lease calls."""

@@ -54,10 +54,10 @@ class Link:
         # pidfd of the worker, which is safe against PID reuse.
         self._worker_fd: int | None = None
 
-    def ask(self, call: Call, *, rest_deadline_s: float) -> None:
+    def ask(self, call: Call) -> None:
         now = boottime()
         self._number += 1
-        deadline_s = rest_deadline_s if isinstance(call, core.Release) else call.profile.call_deadline_s
+        deadline_s = core.deadline_s(call)
         self._asked = PendingCall(self._number, call, now, now + deadline_s + MAX_WAIT_S)
         # A failed send is handled by the response timeout.
         with suppress(OSError):
@@ -141,6 +141,8 @@ def event_of(asked: PendingCall, answer: wire.LeaseResponse) -> core.Event:
             return core.Acquired(asked.sent_at, answer.value)
         case wire.DONE, core.Renew():
             return core.Renewed(asked.sent_at, call.incarnation, answer.next_in_ms / 1000, answer.slot)
+        case wire.DELAYED, core.Renew() if answer.value / 1000 <= asked.sent_at:
+            return core.Delayed(answer.value / 1000, call.incarnation)
         case wire.DONE, core.Release():
             return core.Released(call.incarnation)
         case wire.REFUSED, core.Renew() | core.Release():

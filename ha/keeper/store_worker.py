@@ -54,23 +54,22 @@ class StoreWorker:
         from kvorum.rpc import from_rpc_error
 
         try:
-            value, next_in_ms, slot = self._call(ask)
-            return wire.LeaseResponse(ask.number, wire.DONE, value, next_in_ms=next_in_ms, slot=slot)
+            return self._call(ask)
         except grpc.RpcError as error:
             reason = from_rpc_error(error)
             if reason.reason == "FENCED" and ask.kind != wire.ACQUIRE:
                 return wire.LeaseResponse(ask.number, wire.REFUSED)
             return wire.LeaseResponse(ask.number, wire.FAILED, cause=f"{reason.reason.lower()}: {reason.message}"[:500])
 
-    def _call(self, ask: wire.LeaseRequest) -> tuple[int, int, str]:
-        """Make a lease RPC. Return the incarnation or renewal count, the next-renewal hint and the recorded slot file ID."""
+    def _call(self, ask: wire.LeaseRequest) -> wire.LeaseResponse:
         from kvorum.v1 import replica_pb2 as pb
 
         terms = pb.LeaseTerms(pause_after_ms=ask.pause_ms, takeover_after_ms=ask.takeover_ms)
         match ask.kind:
             case wire.ACQUIRE:
                 acquire = pb.AcquireLeaseRequest(uid=self._uid, terms=terms)
-                return int(self._stub.AcquireLease(acquire, timeout=ask.deadline_s).incarnation), 0, ""
+                acquired = self._stub.AcquireLease(acquire, timeout=ask.deadline_s)
+                return wire.LeaseResponse(ask.number, wire.DONE, acquired.incarnation)
             case wire.RENEW:
                 renew = pb.RenewLeaseRequest(
                     uid=self._uid,
@@ -79,13 +78,18 @@ class StoreWorker:
                     sent_ms=ask.sent_ms,
                     interval_ms=ask.interval_ms,
                     slot=ask.slot,
+                    accepts_earlier=True,
                 )
                 response = self._stub.RenewLease(renew, timeout=ask.deadline_s)
-                return int(response.renewal), int(response.next_in_ms), str(response.slot)
+                if response.earlier_sent_ms:
+                    return wire.LeaseResponse(ask.number, wire.DELAYED, response.earlier_sent_ms)
+                return wire.LeaseResponse(
+                    ask.number, wire.DONE, response.renewal, next_in_ms=response.next_in_ms, slot=response.slot
+                )
             case _:
                 rest = pb.RestLeaseRequest(uid=self._uid, incarnation=ask.incarnation)
                 self._stub.RestLease(rest, timeout=ask.deadline_s)
-                return 0, 0, ""
+                return wire.LeaseResponse(ask.number, wire.DONE)
 
     def _watch_identity(self) -> None:
         """Notify the guard when the node's identity is deleted or replaced.

@@ -8,6 +8,8 @@ import msgspec
 RENEW, ACQUIRE, REST = "renew", "acquire", "rest"
 # `hello` (the worker's PID) and `left` (the node has left the cluster) are unsolicited.
 DONE, REFUSED, FAILED, HELLO, LEFT = "done", "refused", "failed", "hello", "left"
+# The renewal is not committed yet, but an earlier one is.
+DELAYED = "delayed"
 
 MAX_BYTES = 4096
 
@@ -30,6 +32,7 @@ class LeaseResponse(msgspec.Struct, frozen=True, array_like=True):
 
     `value` is the acquired incarnation or the worker's PID, and `cause` the error. `next_in_ms` is the suggested time
     from sending this renewal to the next (0 for no hint). `slot` is the slot file ID that the store recorded.
+    With `DELAYED`, `value` is when the newest committed renewal was sent, in milliseconds.
     """
 
     number: int

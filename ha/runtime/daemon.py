@@ -63,7 +63,6 @@ ROUND_S = 0.5
 # Debounce delay, so that one round handles a burst of changes.
 DEBOUNCE_S = 0.02
 RETRY_S = 1.0
-STORE_TIMEOUT_S = 5.0
 # How long a round waits for the LRM step before leaving it to finish in the background.
 LOCAL_S = 0.5
 # A process scan that takes longer than this is discarded as stale.
@@ -319,7 +318,6 @@ class HaLoop:
                 absent=not version,
                 parents=True,
                 author="ha",
-                deadline_s=STORE_TIMEOUT_S,
             )
         except (StaleVersion, AlreadyExists):
             return False
@@ -431,7 +429,6 @@ class HaLoop:
                 expected_version=version or None,
                 absent=not version,
                 author="ha",
-                deadline_s=STORE_TIMEOUT_S,
             )
         except (StaleVersion, AlreadyExists):
             self._wake.set()

@@ -24,15 +24,24 @@ MAX_IDLE_S = 10.0
 NEW_PROCESS_S = 5.0
 
 
+def list_processes(proc: Path = PROC) -> frozenset[str]:
+    # Unlike reading a process's files, listing /proc cannot hang.
+    return frozenset(os.listdir(proc))  # noqa: PTH208 (names are enough)
+
+
 class IdleCheck:
     """`status_counter` returns the replica's status counter, or 0 if there is none. Times are CLOCK_BOOTTIME."""
 
     def __init__(
-        self, status_counter: Callable[[], int], lease: Callable[[], LeaseState], *, proc: Path = PROC
+        self,
+        status_counter: Callable[[], int],
+        lease: Callable[[], LeaseState],
+        *,
+        processes: Callable[[], frozenset[str]] = list_processes,
     ) -> None:
         self._status_counter = status_counter
         self._lease = lease
-        self._proc = proc
+        self._processes = processes
         self._inputs: tuple[int, LeaseState] | None = None
         self._began_at = self._until = -math.inf
         self._pids: frozenset[str] = frozenset()
@@ -60,8 +69,7 @@ class IdleCheck:
 
     def _have_processes_changed(self, now: float) -> bool:
         try:
-            # Unlike reading a process's files, listing /proc cannot hang.
-            pids = frozenset(os.listdir(self._proc))  # noqa: PTH208 (names are enough)
+            pids = self._processes()
         except OSError:
             return True
         before, self._pids = self._pids, pids

@@ -24,7 +24,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-STORE_TIMEOUT_S = 5.0
 AUTHOR = "ha"
 
 
@@ -54,9 +53,7 @@ class ManagerExecutor:
         try:
             match action:
                 case manager.FenceLease():
-                    await self._store.fence_lease(
-                        action.uid, action.incarnation, action.renewal, deadline_s=STORE_TIMEOUT_S
-                    )
+                    await self._store.fence_lease(action.uid, action.incarnation, action.renewal)
                     log.warning("fenced %s (lease %d): %s", action.node, action.incarnation, action.cause)
                 case manager.MoveConfig():
                     await self._move(action)
@@ -68,7 +65,6 @@ class ManagerExecutor:
                         expected_version=action.expected_version,
                         reason="answered",
                         author=AUTHOR,
-                        deadline_s=STORE_TIMEOUT_S,
                     )
         except (StaleVersion, NotFound, AlreadyExists) as error:
             log.info("overtaken: %s", error)
@@ -83,13 +79,12 @@ class ManagerExecutor:
             expected_version=version,
             reason=action.cause,
             author=AUTHOR,
-            deadline_s=STORE_TIMEOUT_S,
         )
         log.info("%s: moved %s to %s (%s)", action.sid, action.path, action.new_path, action.cause)
 
     async def _unlock(self, action: manager.MoveConfig) -> int:
         """Remove a fenced node's guest lock, which would block every start, and return the config's version."""
-        entry = await self._store.get(action.path, deadline_s=STORE_TIMEOUT_S)
+        entry = await self._store.get(action.path)
         if entry.version != action.expected_version:
             raise StaleVersion(f"{action.path} has changed")
         config = GuestConfig.parse(entry.content, action.path)
@@ -104,13 +99,12 @@ class ManagerExecutor:
             expected_version=entry.version,
             reason=f"lock holder is fenced: {action.cause}",
             author=AUTHOR,
-            deadline_s=STORE_TIMEOUT_S,
         )
         log.warning("%s: removed the %s lock because its holder is fenced", action.sid, action.unlock)
         return written.version
 
     async def _request_stopped(self, action: manager.RequestStopped) -> None:
-        entry = await self._store.get(RESOURCES_CFG, deadline_s=STORE_TIMEOUT_S)
+        entry = await self._store.get(RESOURCES_CFG)
         config = SectionConfig.load(entry.content, RESOURCES_CFG)
         section = find_section(config, action.sid)
         if parse_request(section.get("state", "started")) != "started":
@@ -122,5 +116,4 @@ class ManagerExecutor:
             expected_version=entry.version,
             reason=f"stop requested for {action.sid}",
             author=AUTHOR,
-            deadline_s=STORE_TIMEOUT_S,
         )

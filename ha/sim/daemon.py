@@ -1,10 +1,12 @@
 """Model of kvorum-ha on one node: it reads its replica, calls the production logic and executes the actions.
 
-Rounds run at short random intervals. At most one status write and one chain of manager actions are in flight. Each is
+Rounds run at short random intervals, unless the production idle check skips them.
+At most one status write and one chain of manager actions are in flight. Each is
 abandoned at a deadline, after which its outcome is unknown. A restart discards all in-memory state and cancels the
 starts and stops in progress in the agent.
 """
 
+import math
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -19,6 +21,7 @@ from ha.manager import Action, ChangeDetector, Decision, DeleteCommand, FenceLea
 from ha.placement.balance import BalanceHistory
 from ha.placement.scoring import ZERO_USAGE, Usage
 from ha.quorum_grace import QuorumGrace
+from ha.runtime.idle import IdleCheck, manager_idle_s
 from ha.runtime.inputs import RemovedNodes
 from ha.slot.eligibility import SlotConfig, SlotReport, chosen
 from ha.slot.observations import SlotObservations, SlotRead
@@ -33,8 +36,9 @@ from .store import Done as StoreDone
 from .time_skip import TrackedTime, lasting
 
 ROUND_S = (0.1, 0.5)
-SLOT_POLL_S = (0.8, 1.2)
+# Shorter than the real timeout, because a real write without quorum fails early.
 WRITE_S = 3.0
+SLOT_POLL_S = (0.8, 1.2)
 
 
 @dataclass(eq=False)
@@ -71,6 +75,10 @@ class Daemon:
     _asked: object = None
     _is_idle: bool = False
     _idle_until: float = 0.0
+    # The check for timer rounds, what wakes the loop, and for how long the last round's manager step holds.
+    _idle: IdleCheck | None = None
+    _woken_by: object = None
+    _manager_idle_s: float = 0.0
     # Slot state: own observations, gossip sent and gossip received. `wants_slot` mirrors the setting.
     observations: SlotObservations = field(default_factory=SlotObservations)
     slot_report: SlotReport = field(default_factory=SlotReport)
@@ -92,6 +100,9 @@ class Daemon:
         self.absences = RemovedNodes()
         self.observations = SlotObservations()
         self.memory = lrm.LrmState(session=f"{self.host.name}-{self.life}")
+        self._idle = IdleCheck(
+            self._status_counter, lambda: self.host.published, processes=lambda: frozenset(self.host.processes)
+        )
         self._again(self.life)
         if self.host.storage is not None:
             self._look(self.life)
@@ -105,8 +116,21 @@ class Daemon:
     def _again(self, life: int) -> None:
         if not self.is_up or self.life != life:
             return
-        self.round()
+        assert self._idle is not None
+        now = self.host.clock()
+        woken_by = (self.store.replicas[self.host.name].state.revision, self.memory, self.shutdown)
+        if not self._idle.may_skip(now) or woken_by != self._woken_by:
+            self._woken_by = woken_by
+            self._idle.begin_round(now)
+            self.round()
+            is_busy = self.is_managing or self.is_writing or self.wants_slot or self.memory is not woken_by[1]
+            if not is_busy and lrm.is_idle(self.memory, self.local_view()):
+                self._idle.allow(self._manager_idle_s)
         self.host.after(self.host.random.uniform(*ROUND_S), partial(self._again, life))
+
+    def _status_counter(self) -> int:
+        replica = self.store.replicas[self.host.name]
+        return hash((self.store.is_leader(self.host.name), replica.is_quorate, replica.term)) or 1
 
     def _look(self, life: int) -> None:
         """Poll all slots, with one read in flight at a time."""
@@ -151,6 +175,7 @@ class Daemon:
         if self.outage.needs_update(is_quorate=replica.is_quorate):
             leases = [node.lease for node in self._nodes(self.reading()).values() if node.lease is not None]
             self.outage.look(leases, is_quorate=replica.is_quorate, now=self.host.clock())
+        self._manager_idle_s = math.inf if replica.is_quorate and not replica.believes_to_lead else 0.0
         if not self.is_managing and replica.believes_to_lead:
             self._manage()
 
@@ -164,7 +189,7 @@ class Daemon:
 
             self.host.after(0.0, run)
 
-        self.store.propose(self.host.name, command, answered, deadline_s=WRITE_S)
+        self.store.propose(self.host.name, command, answered, deadline_s=WRITE_S + 2 * self.store.sync_s)
 
     # The local resource manager
 
@@ -346,6 +371,7 @@ class Daemon:
         revision = self.reading().revision
         now = self.epoch + self.host.timeline.now
         if self.quiet.is_same(view, revision, now):
+            self._manager_idle_s = min(manager_idle_s(view), self.quiet.valid_s(now))
             return
         decision = decide(view, now)
         if decision.status is None:

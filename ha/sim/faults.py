@@ -6,6 +6,8 @@ from itertools import combinations
 from random import Random
 from typing import TYPE_CHECKING
 
+from ha.leases import TOLERATED_SYNC_SHARE
+
 from .store import Fence
 
 if TYPE_CHECKING:
@@ -179,6 +181,30 @@ def short_cut(world: "World", random: Random) -> None:
     world.cut_edges(edges, world.profile().tolerates_s * random.uniform(0.2, 0.95))
 
 
+def slow_disks(world: "World", random: Random) -> None:
+    _slow_disks(world, random.choice((0.4, 0.8, 2.0, 4.0)), random.uniform(5, 40))
+
+
+def tolerable_disks(world: "World", random: Random) -> None:
+    _slow_disks(world, world.profile().tolerates_s * random.uniform(0.1, TOLERATED_SYNC_SHARE), 20.0)
+
+
+def _slow_disks(world: "World", sync_s: float, span_s: float) -> None:
+    def recover() -> None:
+        world.store.sync_s = 0.0
+
+    world.checks.log(f"every sync takes {sync_s:.1f} s")
+    world.store.sync_s = sync_s
+    world.timeline.after(span_s, recover)
+
+
+def stall_disk(world: "World", random: Random) -> None:
+    """Let one node's disk hang or fill, which only costs it the leadership."""
+    name = world.store.leader or any_host(world, random).name
+    world.checks.log(f"{name}: the disk is stalled")
+    world.store.hand_over(name)
+
+
 def lose_link(world: "World", random: Random) -> None:
     """Lose one of two cluster links for all nodes, one node or one pair, until the transport switches to the other."""
     world.cut_edges(_link_edges(world, random), random.uniform(*LINK_FAILOVER_S))
@@ -212,7 +238,12 @@ def _link_edges(world: "World", random: Random) -> set[frozenset[str]]:
 
 # Not in the default mix: used by fence agent seeds, and by seeds in which no guest may be lost (L11).
 AGENTS: Mapping[str, Event] = {"agent": agent, "cut-off": fence_disks}
-STALLS: Mapping[str, Event] = {"short-freeze": short_freeze, "short-cut": short_cut}
+STALLS: Mapping[str, Event] = {
+    "short-freeze": short_freeze,
+    "short-cut": short_cut,
+    "tolerable-disks": tolerable_disks,
+    "stall-disk": stall_disk,
+}
 LINK_STALLS: Mapping[str, Event] = {"lose-link": lose_link, "flap-link": flap_link}
 LINK_FAULTS: Mapping[str, Event] = {**LINK_STALLS, "lose-both-links": lose_both_links}
 
@@ -233,4 +264,6 @@ FAULTS: Mapping[str, Event] = {
     "crash-guest": crash_guest,
     "spoil": toggle_start_failure,
     "jump": jump,
+    "slow-disks": slow_disks,
+    "stall-disk": stall_disk,
 }

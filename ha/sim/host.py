@@ -27,11 +27,10 @@ from ha.view import View, config_path
 from kvorum.errors import Fenced
 
 from .storage import Storage
-from .store import Acquire, Answer, Command, Done, Refused, ReleaseLease, Renew, Store, Write
+from .store import Acquire, Answer, Command, Done, Refused, ReleaseLease, Renew, Store, Unknown, Write
 from .time_skip import lasting
 from .timeline import Timeline
 
-TICK_S = 0.1
 LIVE_TICK = core.Tick()
 FED = (core.PetWatchdog(),)
 # Content of a guest's config file during a migration.
@@ -75,6 +74,7 @@ class Faults:
     reply_s: float = 0.01
     # Mutations that the simulation must detect.
     counts_from_reply: bool = False
+    counts_from_delayed_call: bool = False
     rejoins_uncleared: bool = False
     keeps_longer_profile: bool = False
     skips_generation: bool = False
@@ -235,7 +235,9 @@ class SimHost:
     def _tick_again(self, life: int) -> None:
         if self.keeper is not None and self.keeper_life == life:
             self.tick()
-            self.after(TICK_S * self.random.uniform(0.9, 1.2), partial(self._tick_again, life))
+            # Ticks that are shorter than usual only make the real keeper more punctual.
+            tick_s = max(core.TICK_LIVE_S, core.tick_s(self.keeper, self.clock())) if self.keeper else 0.0
+            self.after(tick_s * self.random.uniform(0.9, 1.2), partial(self._tick_again, life))
 
     def tick(self) -> None:
         if self.keeper is None:
@@ -330,6 +332,8 @@ class SimHost:
         life = self.keeper_life
 
         def answered(answer: Answer) -> None:
+            if isinstance(answer, Unknown) and isinstance(action, core.Renew):
+                answer = self.store.earlier_renewal(self.name, action.incarnation)
             self.after(
                 self.random.uniform(0, self.faults.reply_s), partial(self._answered, life, action, sent_at, answer)
             )
@@ -339,7 +343,6 @@ class SimHost:
                 self.freeze_at_answer_s = 0.0
 
         command: Command
-        deadline_s = DEFAULT.call_deadline_s if isinstance(action, core.Release) else action.profile.call_deadline_s
         match action:
             case core.Acquire():
                 command = Acquire(self.name, action.profile.terms)
@@ -347,7 +350,7 @@ class SimHost:
                 command = Renew(self.name, action.incarnation, sent_at, action.profile.terms, action.slot)
             case core.Release():
                 command = ReleaseLease(self.name, action.incarnation)
-        self.store.propose(self.name, command, answered, deadline_s=deadline_s)
+        self.store.propose(self.name, command, answered, deadline_s=core.deadline_s(action))
 
     def _answered(
         self, life: int, action: core.Renew | core.Acquire | core.Release, sent_at: float, answer: Answer
@@ -366,6 +369,9 @@ class SimHost:
                     self._crash_after_acquire()
             case Done(), core.Renew():
                 self._step(core.Renewed(sent_at, action.incarnation, self._hint_s(), action.slot))
+            case Unknown(earlier_sent_at), core.Renew() if earlier_sent_at:
+                is_wrong = self.faults.counts_from_reply or self.faults.counts_from_delayed_call
+                self._step(core.Delayed(sent_at if is_wrong else earlier_sent_at, action.incarnation))
             case Done(), core.Release():
                 self._step(core.Released(action.incarnation))
             case Refused("fenced"), core.Renew() | core.Release():

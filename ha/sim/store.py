@@ -105,6 +105,9 @@ class Refused:
 class Unknown:
     """The result of a timeout: the command may still take effect."""
 
+    # For a renewal: when the newest applied one was sent, or 0.
+    earlier_sent_at: float = 0.0
+
 
 Answer = Done | Refused | Unknown
 Reply = Callable[[Answer], None]
@@ -285,6 +288,8 @@ class Store:
         self._election_s = 0.3
         self.loss = 0.0
         self.slowness = 0.0
+        # How long a sync takes on the disks of a majority. An entry waits for the one in progress, and for its own.
+        self.sync_s = 0.0
         # If set, the next leader always retries uncommitted entries.
         self.forgets_nothing = False
         self.log: list[Entry] = []
@@ -311,6 +316,22 @@ class Store:
         if self._random.random() >= self.loss:
             entry = Entry(command, origin, call)
             self._timeline.after(self._delay(), lambda: self._arrive(entry, self._timeline.now + PROPOSAL_RETRY_S))
+
+    def earlier_renewal(self, name: str, incarnation: int) -> Unknown:
+        """Return the answer to a renewal that has timed out."""
+        replica = self.replicas[name]
+        held = replica.state.leases.get(name)
+        if held is None or held.incarnation != incarnation or held.is_fenced or held.is_released:
+            return Unknown()
+        return Unknown(held.sent_at if replica.is_quorate else 0.0)
+
+    def hand_over(self, name: str) -> None:
+        """Pass on the leadership of a node whose disk is hung or full. It follows the new leader in memory."""
+        if self.leader == name:
+            self.replicas[name].believes_to_lead = False
+            self.leader = None
+            self._leaderless_since = self._timeline.now
+            self._election_s = 0.0
 
     def has_majority(self, name: str) -> bool:
         can_talk = self._can_talk
@@ -352,7 +373,8 @@ class Store:
         if leader is None or not self._can_talk(entry.origin, leader):
             self._timeline.after(self._random.uniform(0.1, 0.3), lambda: self._arrive(entry, until))
             return
-        self._timeline.after(self._delay(), lambda: self._commit(entry, leader, until))
+        syncs_s = self.sync_s and self.sync_s * self._random.uniform(1, 2)
+        self._timeline.after(self._delay() + syncs_s, lambda: self._commit(entry, leader, until))
 
     def _commit(self, entry: Entry, leader: str, until: float) -> None:
         if self.leader != leader or not self.has_majority(leader):
@@ -386,7 +408,7 @@ class Store:
             self._leaderless_since = None
         elif self._leaderless_since is None:
             self._leaderless_since, self._election_s = now, self._random.uniform(*ELECTION_S)
-        elif now - self._leaderless_since >= self._election_s:
+        elif now - self._leaderless_since >= self._election_s + 2 * self.sync_s:
             self._elect()
         for name in self._names:
             self._look_around(name)

@@ -59,6 +59,7 @@ class Mutation:
     """Deliberate bugs, each of which the simulation must detect."""
 
     counts_from_reply: bool = False
+    counts_from_delayed_call: bool = False
     rejoins_uncleared: bool = False
     # The keeper announces a shorter profile but keeps using the longer one until that is acknowledged.
     keeps_longer_profile: bool = False
@@ -209,6 +210,7 @@ class World:
             migration_fails=self.random.choice((0, 0, 0.05)),
             reply_s=self.random.choice((0.01, 0.01, 0.6)),
             counts_from_reply=self.mutation.counts_from_reply,
+            counts_from_delayed_call=self.mutation.counts_from_delayed_call,
             rejoins_uncleared=self.mutation.rejoins_uncleared,
             keeps_longer_profile=self.mutation.keeps_longer_profile,
             skips_generation=self.mutation.skips_generation,
@@ -358,7 +360,7 @@ class World:
         if self.storage is not None:
             self.storage.cuts.clear()
             self.storage.slowness = self.storage.tearing = 0.0
-        self.store.loss = self.store.slowness = 0.0
+        self.store.loss = self.store.slowness = self.store.sync_s = 0.0
         away = self.away = self.checks.away = (
             self.random.choice(sorted(self.hosts)) if self.random.random() < 0.3 else ""
         )
@@ -441,7 +443,7 @@ class World:
     def undisturbed_manager(self) -> tuple[str, int, int] | None:
         """Return the manager's node, boot number and daemon start count, or None if it is unable to act promptly."""
         name = self.store.leader
-        if name is None or self.store.loss or self.store.slowness:
+        if name is None or self.store.loss or self.store.slowness or self.store.sync_s:
             return None
         host = self.hosts[name]
         daemon = self.daemons[name]

@@ -1,7 +1,10 @@
 """`make fault-ha`: inject faults into the lab node that runs the HA guests, then check all observations.
 
     make fault-ha                               each fault ten times, half with profile fast, half with normal
-    make fault-ha ROUNDS=2 PROFILE=fast SEED=7
+    make fault-ha ROUNDS=2 PROFILE=fast SEED=7 CONDITIONS=none
+    make fault-ha ROUNDS=0 CONDITIONS="hung disk"
+
+The conditions (bad disks, wrong clocks, old data) run once each, after the faults.
 
 Needs root. All resources belong to the lab. The next run removes what a killed run left behind.
 """
@@ -28,6 +31,7 @@ import children  # noqa: E402, F401 - before gRPC
 import ha_guests  # noqa: E402
 from array_control import StorageArray  # noqa: E402
 from ha_cluster import Cluster  # noqa: E402
+from ha_conditions import Condition, Conditions  # noqa: E402
 from ha_faults import Striker, order  # noqa: E402
 from ha_stamps import faults as stamp_faults  # noqa: E402
 from ha_verdict import Kind, Strike, faults, missed_bars, plan, table  # noqa: E402
@@ -46,15 +50,19 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--profile", choices=("fast", "normal", "both"), default="both")
     parser.add_argument("--seed", type=int, default=None, help="of the order and the moments")
     parser.add_argument("--only", choices=list(Kind), action="append", default=None, help="this kind; may be repeated")
+    parser.add_argument("--conditions", default="all", help="all, none, or the beginnings of names between slashes")
+    parser.add_argument("--share", type=float, default=1.0, help="of the time for which a condition lasts")
     parser.add_argument("--name", default="faultha", help="of the lab")
     options = parser.parse_args(arguments)
     seed = options.seed if options.seed is not None else random.SystemRandom().randrange(10**6)
     asked = {
         key: count for key, count in plan(options.rounds, options.profile).items() if key[1] in (options.only or Kind)
     }
+    prefixes = tuple(options.conditions.replace("all", "").split("/"))
+    conditions = [condition for condition in Condition if condition.startswith(prefixes)]
     signal.signal(signal.SIGTERM, _interrupt)
     print(f"{sum(asked.values())} strikes, seed {seed}", flush=True)
-    trial = Trial(asked, seed)
+    trial = Trial(asked, seed, conditions, options.share)
     lab = Lab(options.name)
     lab.down()  # clean up an interrupted run
     try:
@@ -76,7 +84,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 class Trial:
-    def __init__(self, asked: dict[tuple[str, Kind], int], seed: int) -> None:
+    def __init__(
+        self, asked: dict[tuple[str, Kind], int], seed: int, conditions: Sequence[Condition], share: float
+    ) -> None:
+        self._conditions = conditions
+        self._share = share
         self._asked, self._luck = asked, random.Random(seed)
         self._begin = time.monotonic()
         self.strikes: list[Strike] = []
@@ -85,7 +97,7 @@ class Trial:
         self.broken = ""
 
     def run(self, lab: Lab) -> None:
-        lab.up(3)
+        lab.up(3, faults=bool(self._conditions))
         array = StorageArray(lab)
         ha_guests.make(lab, array)
         with DoubleRunDetector(lab.layout) as watch:
@@ -105,6 +117,7 @@ class Trial:
                     self._tell(
                         f"{number:3}  {profile:6}  {told(strike)}  (all well again after {time.monotonic() - since:.1f} s)"
                     )
+                self._run_conditions(Conditions(cluster, self._share))
             finally:
                 looks, took_s = len(watch.samples), time.monotonic() - begin
                 entries = array.entries()
@@ -115,11 +128,19 @@ class Trial:
                 stamped = Counter(entry.vmid for entry in entries if entry.boot)
                 self._tell(f"{looks} looks at all processes; stamps by guest: {dict(sorted(stamped.items()))}")
 
+    def _run_conditions(self, conditions: Conditions) -> None:
+        for condition in self._conditions:
+            try:
+                self._tell(f"{condition}: {conditions.run(condition)}")
+            except (KvorumError, AssertionError) as error:
+                self.others.append(f"{condition}: {error}")
+                self._tell(f"!! {self.others[-1]}")
+
     def judge(self) -> list[str]:
         """Print the table and the failures; return the failures."""
         print("\n".join(table(self.strikes)))
         found = [
-            *faults(self.strikes, self._asked, ha_guests.SIDS),
+            *(faults(self.strikes, self._asked, ha_guests.SIDS) if self._asked or not self._conditions else []),
             *self.others,
             *([self.broken] if self.broken else []),
         ]

@@ -21,6 +21,8 @@ def test_storage_cut_keeps_guests_and_full_isolation_fails_over() -> None:
             "1",
             "--profile",
             "fast",
+            "--conditions",
+            "none",
             "--name",
             f"fault{secrets.token_hex(3)}",
             *kinds,

@@ -108,7 +108,12 @@ PIECES = (
     Piece("api", ("make", "test-api"), 20, CODE_AND_MANUAL),
     Piece("fault", ("make", "fault"), 12, CODE),
     # Together the ten rounds of `make fault-ha`. Each has a random seed.
-    *(Piece(f"fault-ha-{number}", ("make", "fault-ha", "ROUNDS=2"), 20, CODE) for number in range(5)),
+    *(
+        Piece(f"fault-ha-{number}", ("make", "fault-ha", "ROUNDS=2", "CONDITIONS=none"), 20, CODE)
+        for number in range(5)
+    ),
+    Piece("fault-ha-slow-disks", ("make", "fault-ha", "ROUNDS=0", "CONDITIONS=slow"), 24, CODE),
+    Piece("fault-ha-conditions", ("make", "fault-ha", "ROUNDS=0", "CONDITIONS=hung/full/wrong/old/node"), 26, CODE),
     Piece("sim-ha", ("make", "soak-sim-ha"), 26, CODE),
     *partition("soak", "tests/", SOAK, options=["--deselect=tests/upgrade/"]),
     *partition("test-host", "tests/host/", HOST),

@@ -14,7 +14,8 @@ from agent.access.authz.store_paths import is_private
 from agent.access.caller import Caller, CallerKind, current_caller
 from agent.rpc.sni_proxy import client_address
 from agent.services.registry import Registry
-from agent.store.connection import AUTHOR_KEY, SOURCE_KEY, WRITE_TIMEOUT_S, LocalClusterfs, explain
+from agent.store.connection import AUTHOR_KEY, SOURCE_KEY, LocalClusterfs, explain
+from kvorum._internal.timeouts import WRITE_TIMEOUT_S
 from kvorum.errors import PermissionDenied
 from kvorum.v1 import store_pb2 as pb
 from kvorum.v1 import store_pb2_grpc

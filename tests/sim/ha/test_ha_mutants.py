@@ -81,6 +81,10 @@ def first_violation(rule: str, mutation: Mutation = HONEST, kinds: Sequence[str]
             id="the age counts from the answer",
         ),
         pytest.param(
+            "S4", Mutation(counts_from_delayed_call=True), ("slow-disks", "cut"),
+            id="an earlier renewal counts as the one that timed out",
+        ),
+        pytest.param(
             "S1", Mutation(guards=Guards(of_confirmations=False)), AGENTS,
             id="a confirmation is for whichever life the node is in",
         ),

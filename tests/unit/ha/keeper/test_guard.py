@@ -54,7 +54,7 @@ class FakeLine:
         self.waited: list[float] = []
         self.slots: SlotConnection | None = None
 
-    def ask(self, call: Call, *, rest_deadline_s: float) -> None:
+    def ask(self, call: Call) -> None:
         self.asked.append(call)
 
     def wait(self, timeout_s: float) -> core.Event | None:
@@ -165,7 +165,7 @@ def test_worker_exit_during_stop_is_clean(files: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("guests", "tick_s"), [([], guard.TICK_IDLE_S), ([{"sid": SID, "uuid": ""}], guard.TICK_ENDING_S)]
+    ("guests", "tick_s"), [([], core.TICK_IDLE_S), ([{"sid": SID, "uuid": ""}], core.TICK_ENDING_S)]
 )
 def test_polls_less_often_without_guests(files: Path, guests: list[dict[str, str]], tick_s: float) -> None:
     _lives_until(files, boottime() - 1)
@@ -189,7 +189,7 @@ def test_polls_less_often_without_guests(files: Path, guests: list[dict[str, str
 def test_ticks_slow_down_only_between_timely_renewals(age_s: float, changes: dict[str, object], is_idle: bool) -> None:
     state = core.State(phase=LIVE, anchor=100.0, **{"profile": FAST, **changes})
     assert core.is_idle(state, 100.0 + age_s) == is_idle
-    assert guard.TICK_IDLE_S + watchdog.PET_PERIOD_S < MARGIN_S
+    assert core.TICK_IDLE_S + watchdog.PET_PERIOD_S < MARGIN_S
 
 
 def test_stop_during_hung_start_keeps_watchdog_armed(files: Path) -> None:

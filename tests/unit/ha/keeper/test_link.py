@@ -22,7 +22,7 @@ def pair() -> tuple[Link, socket.socket]:
 
 def test_renewal_carries_terms_and_event_carries_send_time(pair: tuple[Link, socket.socket]) -> None:
     link, theirs = pair
-    link.ask(core.Renew(7, NORMAL), rest_deadline_s=1.0)
+    link.ask(core.Renew(7, NORMAL))
     asked = wire.decode_request(theirs.recv(4096))
     assert (asked.kind, asked.incarnation, asked.pause_ms, asked.takeover_ms) == ("renew", 7, 8000, 18018)
     assert asked.interval_ms == 3000
@@ -47,7 +47,7 @@ def test_answers_become_events(
     pair: tuple[Link, socket.socket], call: link_module.Call, answer: wire.LeaseResponse, event: type[core.Event]
 ) -> None:
     link, theirs = pair
-    link.ask(call, rest_deadline_s=1.0)
+    link.ask(call)
     theirs.send(wire.encode(answer))
     assert isinstance(link.wait(1.0), event)
 
@@ -57,7 +57,7 @@ def test_reply_to_timed_out_request_is_ignored(
 ) -> None:
     link, theirs = pair
     monkeypatch.setattr(link_module, "MAX_WAIT_S", -10.0)
-    link.ask(core.Renew(7, FAST), rest_deadline_s=1.0)
+    link.ask(core.Renew(7, FAST))
     assert link.wait(0.0) == core.Failed("the store worker is not responding")
     theirs.send(wire.encode(wire.LeaseResponse(1, wire.DONE, 12)))
     assert link.wait(1.0) is None
@@ -75,7 +75,7 @@ def test_closed_peer_raises_supervisor_lost(pair: tuple[Link, socket.socket], ha
     link, theirs = pair
     if has_unread:
         # Unread data causes a reset.
-        link.ask(core.Renew(7, FAST), rest_deadline_s=1.0)
+        link.ask(core.Renew(7, FAST))
     theirs.close()
     with pytest.raises(SupervisorLost):
         link.wait(1.0)
@@ -102,7 +102,7 @@ os.kill(first, signal.SIGSTOP)
 ours.setblocking(False)
 line = link.Link(ours)
 line._take(wire.LeaseResponse(0, wire.HELLO, first))
-line.ask(core.Release(1), rest_deadline_s=0.0)
+line.ask(core.Release(1))
 while not isinstance(event := line.wait(0.1), core.Failed):
     pass
 assert event == core.Failed("the store worker is not responding"), event

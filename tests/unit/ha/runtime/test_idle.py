@@ -12,7 +12,7 @@ from ha import lease_state
 from ha.lease_state import LIVE, PAUSED, LeaseState
 from ha.leases import NORMAL, Lease
 from ha.runtime import daemon
-from ha.runtime.idle import MAX_IDLE_S, NEW_PROCESS_S, IdleCheck, manager_idle_s
+from ha.runtime.idle import MAX_IDLE_S, NEW_PROCESS_S, IdleCheck, list_processes, manager_idle_s
 from ha.runtime.inputs import KeeperFiles
 from ha.status import ManagerStatus
 from ha.view import Node, View
@@ -29,7 +29,7 @@ class Host:
         self.proc, self.counter, self.now = proc, 7, 0.0
         self.lease = LeaseState(phase=LIVE, incarnation=1, sids=("vm:100",))
         (proc / "1").mkdir()
-        self.check = IdleCheck(lambda: self.counter, lambda: self.lease, proc=proc)
+        self.check = IdleCheck(lambda: self.counter, lambda: self.lease, processes=lambda: list_processes(proc))
         self.rounds(2 * NEW_PROCESS_S)
         self.check.begin_round(self.now)
         self.check.allow(math.inf)
