@@ -7,7 +7,7 @@ import pytest
 
 from clusterfs.raft.consensus import MAX_RETAINED_INTERVALS
 
-from sim.raft.raft_sim import QUICK, Sim
+from sim.raft.raft_sim import QUICK, STEP_S, Sim
 
 # A snapshot transfer takes about ten steps, long enough for the next one to become due.
 NARROW = replace(QUICK, compact_entries=10, keep_entries=0, snapshot_chunk_bytes=200, snapshot_window_bytes=400)
@@ -57,4 +57,5 @@ def test_log_retention_for_stalled_follower_is_bounded(tmp_path: Path, monkeypat
         sim.propose(leader, f"late {number}")
         sim.step()
         kept = consensus.log.last_index - consensus.log.base_index
-        assert kept <= (MAX_RETAINED_INTERVALS + 2) * NARROW.compact_entries + NARROW.batch_entries
+        # The log also grows while the last snapshot was, and the next one is, being written: up to 0.5 s each.
+        assert kept <= MAX_RETAINED_INTERVALS * NARROW.compact_entries + 2 * (0.5 / STEP_S + 2)
