@@ -27,7 +27,7 @@ from .events.hub import EventHub
 from .events.watcher import EventWatcher
 from .host.paths import Paths
 from .hypervisors.kvm.accel import Accelerator
-from .membership import rename
+from .membership import address
 from .membership.core import MembershipContext, host_name
 from .membership.peers import Peers
 from .membership.view import Membership
@@ -164,7 +164,7 @@ class Agent:
         self.background.start("users and rights", self.access.register.run())
         self.background.start("sessions", session_gossip.publish(self.core.clusterfs, self.access.sessions))
         self.background.start("members", self.core.membership.run())
-        self.background.start("name and address", rename.follow(self.core))
+        self.background.start("name and address", address.follow(self.core))
         self.background.start("events", EventWatcher(self.core, self.events).run())
         self.background.start("acceleration", self._accelerator.run())
         if identity is None:

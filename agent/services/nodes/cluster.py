@@ -11,7 +11,7 @@ from google.protobuf import timestamp_pb2
 
 from agent.access.authn.setup import SetupTickets
 from agent.access.caller import current_caller
-from agent.membership import admission, bootstrap, join, leave, links, recovery, rename
+from agent.membership import address, admission, bootstrap, join, leave, links, recovery, rename
 from agent.membership.core import MembershipContext, authority, require_own_address
 from agent.membership.status import ClusterStatus
 from agent.pki.certificates import sign_user
@@ -101,11 +101,11 @@ class ClusterService(cluster_pb2_grpc.ClusterServiceServicer):
 
     async def SetNodeAddress(self, request: pb.SetNodeAddressRequest, context: object) -> pb.SetNodeAddressResponse:
         name = parse_node_resource(request.name, field="name")
-        await rename.set_address(self._core, name=name, address=request.address, caller=current_caller())
+        await address.set_address(self._core, name=name, address=request.address, caller=current_caller())
         return pb.SetNodeAddressResponse()
 
     async def ReaddressNode(self, request: pb.ReaddressNodeRequest, context: object) -> pb.ReaddressNodeResponse:
-        await rename.readdress(self._core, address=request.address)
+        await address.readdress(self._core, address=request.address)
         return pb.ReaddressNodeResponse()
 
     async def UpdateClusterLink(

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from agent.membership.rename import _apply_identity
+from agent.membership.address import _apply_identity
 
 
 @pytest.mark.parametrize("meanwhile", ["nothing", "leaving", "left"])

@@ -16,7 +16,7 @@ from agent.access.authn import throttle
 from agent.access.realms import builtin
 from agent.app import Agent
 from agent.host.paths import Paths
-from agent.membership import join, rename
+from agent.membership import address, join
 from agent.rpc import gateway_socket
 from agent.rpc.server import Listener
 from agent.services.access import access
@@ -248,7 +248,7 @@ async def test_creating_a_cluster_replaces_the_certificate_and_the_login_until_t
 
 @pytest.mark.parametrize("event", ["new address", "restart"])
 async def test_member_stays_out_of_the_set_up_while_its_cluster_port_closes(fresh, monkeypatch, event):
-    monkeypatch.setattr(rename, "FOLLOW_S", 0.02)
+    monkeypatch.setattr(address, "FOLLOW_S", 0.02)
     node, browser = await fresh()
     await found(node)
     before, close, seen = await browser.state(), Listener.close, asyncio.Queue()
