@@ -32,6 +32,8 @@ _NUMBERED = re.compile(r"(.*?)(0|[1-9][0-9]*)")
 
 # Sections that are not snapshots.
 PENDING = "PENDING"
+# Proxmox VE uses the second for containers.
+_PENDING_NAMES = (PENDING, "PVE:PENDING")
 SPECIAL_PREFIX = "special:"
 
 # The number of drives on each bus. The VM option table and the key patterns derive from it.
@@ -154,7 +156,7 @@ class GuestConfig(Entries):
                 lines.append(line)
                 continue
             header = _SECTION.fullmatch(line.text)
-            name = "" if header is None else PENDING if header[1].upper() == PENDING else header[1]
+            name = "" if header is None else PENDING if header[1].upper() in _PENDING_NAMES else header[1]
             if name not in blocks:
                 lines, is_skipping = [], False
                 blocks[name] = (line.raw, lines)

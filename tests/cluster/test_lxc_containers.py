@@ -317,6 +317,20 @@ def test_a_container_with_its_own_id_mapping_uses_a_closed_directory(host: Host,
     assert (data / "mine").stat().st_gid == 100_001
 
 
+@pytest.mark.parametrize("vmid", [CONFIG + "unprivileged: 1\n"], indirect=True)
+def test_a_bind_mount_may_be_in_a_closed_directory_and_have_mounts_below_it(host: Host, vmid: int) -> None:
+    data = host.directory / f"tank-{vmid}" / "my pool"
+    (data / "child").mkdir(parents=True)
+    (data / "given").write_text("from outside")
+    data.parent.chmod(0o750)
+    host.run("mount", "-t", "tmpfs", "none", str(data / "child"))
+    config = CONFIG + f"unprivileged: 1\nmp0: {data},mp=/data\n"
+    config += "".join(f"net{n}: name=eth{n},bridge=vmbr0,ip=10.{n}.0.2/24,gw=10.{n}.0.1\n" for n in (0, 1))
+    host.agent.call("start", vmid, config=config, mounts={"mp0": str(data)})
+    assert shell(host, vmid, "cat /data/given") == "from outside"
+    assert shell(host, vmid, "ip route | grep default").split()[:3] == ["default", "via", "10.0.0.1"]
+
+
 def loop_devices(path: Path) -> str:
     return subprocess.run(["losetup", "--associated", str(path)], check=True, capture_output=True, text=True).stdout
 

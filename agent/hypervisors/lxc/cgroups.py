@@ -9,7 +9,8 @@ import contextlib
 import os
 import re
 import signal
-from collections.abc import Iterator, Mapping
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -73,6 +74,16 @@ def names(layout: CgroupLayout, prefix: str) -> set[str]:
     for root in layout.roots():
         with contextlib.suppress(OSError):
             found.update(path.name for path in root.iterdir() if path.name.startswith(prefix))
+    return found
+
+
+def cpu_users(layout: CgroupLayout, groups: Iterable[str]) -> Counter[int]:
+    """Count, for each CPU, the top-level cgroups that are limited to a set which includes it."""
+    root = layout.v1.get("cpuset") or layout.v2
+    found = Counter[int]()
+    for name in groups if root else ():
+        for first, last in re.findall(r"([0-9]+)(?:-([0-9]+))?", _read(Path(root or "", name, "cpuset.cpus"))):
+            found.update(range(int(first), int(last or first) + 1))
     return found
 
 

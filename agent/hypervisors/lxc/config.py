@@ -6,7 +6,7 @@
 
 import re
 import shlex
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -21,7 +21,7 @@ from kvorum.ids import Vmid
 
 from .confinement import DeviceNumber, confinement_lines, device_lines
 from .identity import IdMap, host_ids, hostname, is_unprivileged, terminal_count
-from .network import interfaces, network_lines
+from .network import interfaces, network_lines, with_one_gateway
 from .setup import CONFIG_FILE
 
 MARKER = "# Written by Kvorum at each start of the container: change the guest's config instead."
@@ -51,6 +51,8 @@ class LxcHost:
     has_apparmor: bool = False
     # CPUs available to containers.
     cpus: tuple[int, ...] = (0,)
+    # For each CPU, the number of other containers that are limited to a set which includes it.
+    cpu_users: Mapping[int, int] = field(default_factory=dict)
     id_map: IdMap = field(default_factory=IdMap)
     lxc_path: Path = Path("/var/lib/lxc")
     console_directory: Path = Path("/var/log/kvorum/console")
@@ -84,7 +86,7 @@ def lxc_config(guest: Guest, host: LxcHost, *, init: str = "") -> str:
         *_memory(config, host),
         *_cpu(guest, host),
     ]
-    for interface in interfaces(guest.vmid, config):
+    for interface in with_one_gateway(interfaces(guest.vmid, config)):
         lines += network_lines(interface, host.python, str(host.lxc_path / str(guest.vmid) / CONFIG_FILE), host.bridges)
     if not config.numbered("net"):
         lines.append("lxc.net.0.type = empty")
@@ -188,6 +190,14 @@ def _images(guest: Guest, host: LxcHost) -> list[str]:
     lines = []
     for volume in (volume for volume in guest.volumes if is_premounted(guest.config, volume)):
         target = mounted_at(guest.vmid, volume, host)
+        if _is_host_path(guest.config, volume):
+            is_device = isinstance(volume.source, BlockSource)
+            how = ["-o", ",".join(["defaults", *_mount_options(guest.config, volume)])] if is_device else ["--bind"]
+            lines.append(
+                f"lxc.hook.pre-start = {shlex.join(['mount', *how, _one_line(str(volume.path)), str(target)])}"
+            )
+            lines.append(f"lxc.hook.post-stop = umount --lazy {target}")
+            continue
         if volume.format == "subvol":
             lines.append(f"lxc.hook.pre-start = mount --rbind --make-rslave {_plain_path(volume)} {target}")
             lines.append(f"lxc.hook.post-stop = umount --lazy {target}")
@@ -223,13 +233,21 @@ def _mount_points(guest: Guest, host: LxcHost) -> list[str]:
 
 
 def is_premounted(config: GuestConfig, volume: Volume) -> bool:
-    """Return whether a hook mounts the volume first. A bind mount (`mp0: /srv/data,mp=/data`) never is.
+    """Return whether a hook mounts the volume first, as the node's root user.
 
-    That applies to images, and to directories if the container has its own ID mapping: liblxc mounts as the container's
-    root user, and storages admit only the default one.
+    liblxc mounts as the container's root user. That user cannot mount images and devices, pass a closed directory on
+    the way to a bind mount (`mp0: /srv/data,mp=/data`), or leave out what is mounted below it. Storages admit only the
+    default ID mapping.
     """
-    needs_hook = volume.format == "raw" or (volume.format == "subvol" and "lxc.idmap" in config)
-    return needs_hook and not config.get(volume.key, "").startswith("/")
+    if _is_host_path(config, volume):
+        is_mapped = is_unprivileged(config) or "lxc.idmap" in config
+        return volume.key != "rootfs" and (is_mapped or isinstance(volume.source, BlockSource))
+    return volume.format == "raw" or (volume.format == "subvol" and "lxc.idmap" in config)
+
+
+def _is_host_path(config: GuestConfig, volume: Volume) -> bool:
+    properties = parse_properties(config.get(volume.key, ""), default_key="volume", field=volume.key)
+    return properties.get("volume", "").startswith("/")
 
 
 def mounted_at(vmid: Vmid, volume: Volume, host: LxcHost) -> Path:
@@ -312,7 +330,7 @@ def _cpu(guest: Guest, host: LxcHost) -> list[str]:
     config = guest.config
     lines = []
     cores = parse_int(config.get("cores", "0"), field="cores", minimum=0, maximum=8192)
-    if chosen := _cpus(cores, guest.vmid, host.cpus):
+    if chosen := _cpus(cores, guest.vmid, host):
         if "cpuset" in host.v1_controllers:
             lines.append(f"lxc.cgroup.cpuset.cpus = {chosen}")
         elif "cpuset" in host.v2_controllers:
@@ -334,11 +352,14 @@ def _cpu(guest: Guest, host: LxcHost) -> list[str]:
     return lines
 
 
-def _cpus(cores: int, vmid: Vmid, cpus: Sequence[int]) -> str:
-    """Return a cpuset of `cores` host CPUs, offset by VMID to spread load. Empty means unrestricted."""
-    if not cores or cores >= len(cpus):
+def _cpus(cores: int, vmid: Vmid, host: LxcHost) -> str:
+    """Return a cpuset of the `cores` least used host CPUs. Empty means unrestricted."""
+    if not cores or cores >= len(host.cpus):
         return ""
-    return ",".join(str(cpu) for cpu in sorted(cpus[(vmid + offset) % len(cpus)] for offset in range(cores)))
+    # The offset spreads containers that start together, and so do not see each other.
+    first = vmid * cores % len(host.cpus)
+    ranked = sorted(host.cpus[first:] + host.cpus[:first], key=lambda cpu: host.cpu_users.get(cpu, 0))
+    return ",".join(map(str, sorted(ranked[:cores])))
 
 
 def _quota_us(text: str) -> int:
@@ -362,8 +383,12 @@ def _plain_path(volume: Volume) -> str:
     return path
 
 
-def _escaped(path: str) -> str:
-    """Escape a path as in fstab(5)."""
+def _one_line(path: str) -> str:
     if "\n" in path:
         raise ConfigError(f"mount path {path!r} contains a newline", field="mp")
-    return path.replace("\\", "\\134").replace(" ", "\\040").replace("\t", "\\011")
+    return path
+
+
+def _escaped(path: str) -> str:
+    """Escape a path as in fstab(5)."""
+    return _one_line(path).replace("\\", "\\134").replace(" ", "\\040").replace("\t", "\\011")

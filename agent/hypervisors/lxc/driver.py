@@ -25,7 +25,8 @@ from agent.host.commands import last_line, run
 from agent.hypervisors.bridges import read_bridges
 from agent.hypervisors.capabilities import Nic, NicHook
 from agent.hypervisors.counters import UsageCounters, read_interface_bytes
-from agent.hypervisors.driver import STOPPED, Guest, ObservedState, Permit, RunState
+from agent.hypervisors.driver import STOPPED, Guest, ObservedState, Permit, RunState, Volume
+from agent.storage.sources import BlockSource, FileSource
 from agent.tasks import warn
 from kvorum.config.guest import GuestConfig
 from kvorum.config.properties import parse_properties
@@ -52,7 +53,7 @@ from .confinement import DeviceNumber, device_path
 from .exits import ExitWatcher, tail
 from .identity import IdMap, host_ids, is_unprivileged
 from .log import first_error, signal_number
-from .network import PORT_ERROR_FILE, PORT_HOOK, differs_on_host_only, interfaces
+from .network import PORT_ERROR_FILE, PORT_HOOK, differs_on_host_only, gateway_warnings, interfaces
 from .raw_keys import cgroup_warnings
 from .root_usage import RootUsage
 from .rootfs import init_program, is_empty
@@ -203,7 +204,7 @@ class LxcDriver:
         if key.rstrip("0123456789") == "net":
             async with self._locks[new.vmid]:
                 return await self._reconnect(old, new, key)
-        host = await asyncio.to_thread(self._host)
+        host = await asyncio.to_thread(self._host, new)
         limits = live_limits(new, host, key) if key in LIMIT_KEYS else {}
         # On cgroup v1 the container's child cgroups would keep their own CPU sets.
         if not limits or (key == "cores" and "cpuset" in host.v1_controllers):
@@ -222,6 +223,7 @@ class LxcDriver:
     def _start_warnings(self, guest: Guest) -> list[str]:
         """Return the settings that the last start could not apply, on the host or inside the container."""
         found = list(cgroup_warnings(guest.config, cgroups.read_layout().v1))
+        found += gateway_warnings(interfaces(guest.vmid, guest.config))
         try:
             return (
                 found + self._config_path(guest.vmid).with_name(WARNINGS_FILE).read_text(errors="replace").splitlines()
@@ -308,6 +310,7 @@ class LxcDriver:
     def _prepare(self, guest: Guest) -> None:
         """Check the start prerequisites and write the liblxc config. These checks give clearer errors than liblxc."""
         vmid, config = guest.vmid, guest.config
+        guest = replace(guest, volumes=tuple(map(_as_found, guest.volumes)))
         if self._is_there(vmid):
             raise Refused(f"container {vmid} is already running", remedy="stop it first")
         init = self._check_root(guest)
@@ -327,7 +330,7 @@ class LxcDriver:
         for directory in (self._console_directory, self._log_directory):
             directory.mkdir(parents=True, exist_ok=True)
         devices = {f"dev{n}": _device_number(f"dev{n}", value) for n, value in config.numbered("dev").items()}
-        host = replace(self._host(), devices=devices, bridges=read_bridges(config.numbered("net").values()))
+        host = replace(self._host(guest), devices=devices, bridges=read_bridges(config.numbered("net").values()))
         write_atomically(path, lxc_config(guest, host, init=init).encode())
         # An unprivileged container's root user must reach its mount points, but mounting on the host closes this.
         path.parent.chmod(0o755)
@@ -379,8 +382,9 @@ class LxcDriver:
             if is_ours and volume.path.stat().st_uid == 0 and is_empty(volume.path):
                 os.chown(volume.path, *host_ids(guest.config, self._id_map))
 
-    def _host(self) -> LxcHost:
+    def _host(self, guest: Guest) -> LxcHost:
         layout = cgroups.read_layout()
+        others = cgroups.names(layout, _CONTAINER_PREFIX) if "cores" in guest.config else set()
         memory = layout.v1.get("memory")
         enabled = Path("/sys/module/apparmor/parameters/enabled")
         return LxcHost(
@@ -389,6 +393,7 @@ class LxcDriver:
             counts_swap=memory is not None and (memory / "memory.memsw.limit_in_bytes").exists(),
             has_apparmor=enabled.exists() and enabled.read_text().startswith("Y"),
             cpus=tuple(sorted(os.sched_getaffinity(0))),
+            cpu_users=cgroups.cpu_users(layout, others - {container_cgroup(guest.vmid)}),
             id_map=self._id_map,
             python=sys.executable,
             lxc_path=self._lxc_path,
@@ -575,6 +580,12 @@ class LxcDriver:
 
     def _log_path(self, vmid: Vmid) -> Path:
         return self._log_directory / f"{vmid}.log"
+
+
+def _as_found(volume: Volume) -> Volume:
+    """Correct the source of a directory such as /dev/dri, which its name made a block device."""
+    is_misread = isinstance(volume.source, BlockSource) and volume.path.is_dir()
+    return replace(volume, source=FileSource(volume.path)) if is_misread else volume
 
 
 def _device_number(key: str, value: str) -> DeviceNumber:

@@ -6,8 +6,8 @@ Each NIC is a veth pair. `PORT_HOOK` attaches its host end, because liblxc would
 import hashlib
 import re
 import shlex
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 
 from agent.hypervisors.bridges import Bridge, guest_mtu
 from kvorum.config.guest import GuestConfig
@@ -93,6 +93,21 @@ def _interface(vmid: Vmid, index: int, value: str) -> NicConfig:
     for gateway in filter(None, (interface.gateway4, interface.gateway6)):
         _check(_ADDRESS, gateway, key, "gw", "use an address such as 10.0.0.1")
     return interface
+
+
+def with_one_gateway(nics: Sequence[NicConfig]) -> Iterator[NicConfig]:
+    """Yield the NICs with only the first gateway of each IP version. liblxc fails on a second default route."""
+    has_ipv4 = has_ipv6 = False
+    for nic in nics:
+        yield replace(nic, gateway4="" if has_ipv4 else nic.gateway4, gateway6="" if has_ipv6 else nic.gateway6)
+        has_ipv4 |= bool(nic.ipv4 and nic.gateway4)
+        has_ipv6 |= bool(nic.ipv6 and nic.gateway6)
+
+
+def gateway_warnings(nics: Sequence[NicConfig]) -> Iterator[str]:
+    for nic, used in zip(nics, with_one_gateway(nics), strict=True):
+        if nic != used:
+            yield f"net{nic.index}: an earlier NIC has the default route; remove the gateway from one of them"
 
 
 def differs_on_host_only(old: str, new: str) -> bool:

@@ -1,11 +1,23 @@
-"""Finds raw `lxc.cgroup*` settings that will not do what their author expects. Pure."""
+"""Finds raw `lxc.*` settings that liblxc does not know, or that will not do what their author expects."""
 
+import ctypes
 import re
 from collections.abc import Collection, Iterator
 
 from kvorum.config.guest import GuestConfig
+from kvorum.errors import ConfigError
 
 _ALLOWS_DEV_NULL = re.compile(r"a|c (1|\*):(3|\*) .*")
+
+
+def require_known_keys(config: GuestConfig) -> None:
+    """Raise ConfigError for a key with which this node's liblxc would refuse the whole config."""
+    for key in (key for key in config if key.startswith("lxc.")):
+        is_known = ctypes.CDLL("liblxc.so.1").lxc_config_item_is_supported
+        is_known.restype = ctypes.c_bool
+        # These take any suffix, which the library's check does not allow for.
+        if not (is_known(key.encode()) or re.match(r"lxc\.(cgroup2?|net|prlimit|proc|sysctl|namespace\.share)\.", key)):
+            raise ConfigError(f"{key}: this node's LXC does not know this setting", field=key, remedy="delete it")
 
 
 def cgroup_warnings(config: GuestConfig, v1_controllers: Collection[str]) -> Iterator[str]:

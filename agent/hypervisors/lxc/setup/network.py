@@ -39,7 +39,7 @@ def configure(tree: RootTree, ostype: str, nics: Sequence[NicConfig], resolv_con
     elif tree.exists("etc/rc.d/init.d/network") and not _is_enabled(tree, "systemd-networkd.service"):
         _network_scripts(tree, nics)
     elif has_networkd:
-        _replace_files(tree, _NETWORKD, {f"{nic.name}.network": render.networkd(nic) for nic in nics})
+        _networkd(tree, {f"{nic.name}.network": render.networkd(nic) for nic in nics})
         if nics:
             _enable(tree, "systemd-networkd.service")
     elif any(nic.uses_dhcp or nic.ipv6_method == "dhcp" for nic in nics):
@@ -67,6 +67,27 @@ def _replace_files(tree: RootTree, directory: str, files: Mapping[str, str], *, 
             tree.remove(f"{directory}/{name}")
     for name, text in files.items():
         tree.write(f"{directory}/{PREFIX}{name}", text, mode=mode)
+
+
+def _networkd(tree: RootTree, files: Mapping[str, str]) -> None:
+    """Write the network files. A NIC whose owner has built on Proxmox VE's file name keeps that name."""
+    present = tree.names(_NETWORKD)
+
+    def keeps_name(name: str) -> bool:
+        old = tree.read(f"{_NETWORKD}/{name}")
+        is_generated = not old or "autoconfigured by PVE" in old or old.startswith(render.HEADER)
+        has_drop_ins = f"{name}.d" in present and f"{PREFIX}{name}.d" not in present
+        return f".pve-ignore.{name}" in present or (has_drop_ins and is_generated)
+
+    kept = {name for name in files if keeps_name(name)}
+    for name in set(present) - kept:
+        # What was written for a NIC that has no address any more. A renamed copy belongs to the user.
+        own_start = f"{render.HEADER}\n[Match]\nName={name.removesuffix('.network')}\n"
+        if tree.read(f"{_NETWORKD}/{name}").startswith(own_start):
+            tree.remove(f"{_NETWORKD}/{name}")
+    for name in kept:
+        tree.write(f"{_NETWORKD}/{name}", files[name])
+    _replace_files(tree, _NETWORKD, {name: text for name, text in files.items() if name not in kept})
 
 
 def _wicked(tree: RootTree, nics: Sequence[NicConfig]) -> None:

@@ -9,6 +9,9 @@ BEGIN, END = "# --- BEGIN KVORUM ---", "# --- END KVORUM ---"
 HEADER = "# Written by Kvorum at each start. Change the container's settings instead."
 
 BLOCK = re.compile(r"^# --- BEGIN (KVORUM|PVE) ---\n(?:(?!# --- ).*\n)*# --- END \1 ---\n?", re.MULTILINE)
+_PVE_BEGIN = "# --- BEGIN PVE ---"
+_PVE_END = "# --- END PVE ---"
+_PVE_ROUTE = re.compile(r"\s*(post-up|pre-down) ip (-6 )?route (add|del) .*")
 _STANZAS = ("iface", "auto", "allow-auto", "allow-hotplug", "mapping", "source", "source-directory", "rename")
 # Values of ID and ID_LIKE in os-release(5), and the ostype of each.
 _OSTYPES = {
@@ -28,11 +31,13 @@ def detect_ostype(os_release: str) -> str:
     return next((_OSTYPES[name] for name in names if name in _OSTYPES), "unmanaged")
 
 
-def hosts(old: str, name: str, nics: Sequence[NicConfig]) -> str:
+def hosts(old: str, name: str, nics: Sequence[NicConfig], domains: Sequence[str] = ()) -> str:
     """Return /etc/hosts with the container's own entry replaced and all other entries kept."""
-    names = list(dict.fromkeys([name, name.partition(".")[0]]))
+    own = list(dict.fromkeys([name, name.partition(".")[0]]))
+    # `hostname -f` prints the first name.
+    names = own if "." in name else [*(f"{name}.{domain}" for domain in domains), name]
     address = next((nic.ipv4.partition("/")[0] for nic in nics if nic.ipv4), "127.0.1.1")
-    kept = [line for line in BLOCK.sub("", old).splitlines() if line.split()[1:] not in (names, ["LXC_NAME"])]
+    kept = [line for line in BLOCK.sub("", old).splitlines() if line.split()[1:] not in (own, names, ["LXC_NAME"])]
     if not any("localhost" in line.split() for line in kept):
         kept = ["127.0.0.1\tlocalhost", "::1\tlocalhost ip6-localhost ip6-loopback", *kept]
     return _text([*kept, BEGIN, f"{address}\t{' '.join(names)}", END])
@@ -56,9 +61,15 @@ def ifupdown(old: str, nics: Sequence[NicConfig]) -> str:
     names = {nic.name for nic in nics}
     kept: list[str] = []
     stanza: list[str] | None = None
-    in_block = False
+    in_block = in_pve_block = False
     for line in old.splitlines():
         words = line.split()
+        # Proxmox VE's routes to a gateway outside the subnet would clash with the generated `gateway`.
+        in_pve_block = stanza is not None and (
+            line == _PVE_BEGIN or (in_pve_block and _PVE_ROUTE.fullmatch(line) is not None)
+        )
+        if in_pve_block or (stanza is not None and line == _PVE_END):
+            continue
         if line in (BEGIN, END):
             in_block, stanza = line == BEGIN, None
             continue

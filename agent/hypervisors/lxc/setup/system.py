@@ -7,6 +7,7 @@ from pathlib import Path
 from agent.hypervisors.lxc.identity import hostname, nameservers, terminal_count
 from agent.hypervisors.lxc.network import interfaces
 from kvorum.config.guest import GuestConfig
+from kvorum.config.properties import split_list
 from kvorum.errors import KvorumError, NotFound, Unsupported
 from kvorum.ids import Vmid
 
@@ -53,7 +54,8 @@ def _hostname(tree: RootTree, vmid: Vmid, config: GuestConfig) -> None:
     tree.write("etc/hostname", f"{name.partition('.')[0]}\n")
     if config.get("ostype") == "gentoo" and tree.exists("etc/conf.d/hostname"):
         tree.write("etc/conf.d/hostname", f"hostname={shlex.quote(name.partition('.')[0])}\n")
-    tree.write("etc/hosts", render.hosts(tree.read("etc/hosts"), name, interfaces(vmid, config)))
+    domains = split_list(config.get("searchdomain", ""))
+    tree.write("etc/hosts", render.hosts(tree.read("etc/hosts"), name, interfaces(vmid, config), domains))
 
 
 def _resolv_conf(vmid: Vmid, config: GuestConfig) -> str:

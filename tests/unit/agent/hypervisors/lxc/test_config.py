@@ -1,5 +1,6 @@
 """The generated liblxc config: golden files and guest config errors."""
 
+from collections import Counter
 from dataclasses import replace
 from pathlib import Path
 
@@ -7,8 +8,8 @@ import pytest
 
 from agent.hypervisors.driver import Guest, Volume
 from agent.hypervisors.lxc.config import LxcHost, container_cgroup, halt_signal, live_limits, lxc_config, monitor_cgroup
-from agent.hypervisors.lxc.network import interfaces
-from agent.storage.sources import DirectorySource, FileSource
+from agent.hypervisors.lxc.network import gateway_warnings, interfaces, with_one_gateway
+from agent.storage.sources import BlockSource, DirectorySource, FileSource
 from kvorum.config.guest import GuestConfig
 from kvorum.errors import ConfigError, Unsupported
 from kvorum.ids import NodeName, Vmid
@@ -171,7 +172,7 @@ def test_neighbouring_containers_get_different_cpus() -> None:
         return found[0].partition(" = ")[2] if found else ""
 
     assert cpus(100, "1") != cpus(101, "1")
-    assert cpus(103, "2") == "0,3"
+    assert cpus(103, "2") == "2,3"
     assert cpus(100, "4") == ""
     assert cpus(100, "64") == ""
 
@@ -216,3 +217,25 @@ def test_a_limit_without_its_controller_has_no_live_change() -> None:
     guest = Guest(Vmid(101), GuestConfig.parse(FULL), (ROOT,), NodeName("n1"), 1)
     assert "cpuset.cpus" in live_limits(guest, V2, "cores")
     assert live_limits(guest, replace(V2, v2_controllers=frozenset()), "cores") == {}
+
+
+def test_containers_take_the_least_used_cpus() -> None:
+    users = Counter()
+    for vmid in (100, 108, 116, 101, 102, 133, 104, 205):
+        host = replace(V2, cpus=tuple(range(32)), cpu_users=users)
+        users.update(
+            map(int, live_limits(replace(guest("cores: 4"), vmid=vmid), host, "cores")["cpuset.cpus"].split(","))
+        )
+    assert users == Counter(range(32))
+
+
+def test_only_the_first_gateway_becomes_a_route() -> None:
+    made = guest(FULL)
+    assert [nic.gateway4 for nic in with_one_gateway(interfaces(101, made.config))] == ["10.77.0.1", "", ""]
+    assert [warning[:5] for warning in gateway_warnings(interfaces(101, made.config))] == ["net2:"]
+
+
+def test_a_block_device_is_mounted_with_its_own_file_system() -> None:
+    text = lxc_config(guest("mp0: /dev/sdb1,mp=/data,ro=1", Volume("mp0", BlockSource(Path("/dev/sdb1")), "raw")), V2)
+    assert "lxc.hook.pre-start = mount -o defaults,ro /dev/sdb1 /var/lib/lxc/101/mp0\n" in text
+    assert "lxc.mount.entry = /var/lib/lxc/101/mp0 data " in text

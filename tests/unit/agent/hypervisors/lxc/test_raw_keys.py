@@ -2,8 +2,9 @@
 
 import pytest
 
-from agent.hypervisors.lxc.raw_keys import cgroup_warnings
+from agent.hypervisors.lxc.raw_keys import cgroup_warnings, require_known_keys
 from kvorum.config.guest import GuestConfig
+from kvorum.errors import ConfigError
 
 OLD_TUN = "lxc.cgroup.devices.allow: c 10:200 rwm\n"
 TUN = "lxc.cgroup2.devices.allow: c 10:200 rwm\n"
@@ -27,3 +28,10 @@ DENY_ALL = "lxc.cgroup2.devices.deny: a\n"
 def test_ignored_and_harmful_settings_are_named(text, v1, expected):
     found = list(cgroup_warnings(GuestConfig.parse(text), v1))
     assert [expected in warning for warning in found] == ([True] if expected else [])
+
+
+def test_liblxc_is_asked_for_the_keys_that_it_knows():
+    known = "cap.drop mount.entry mount.auto idmap apparmor.profile cgroup2.devices.allow prlimit.nofile net.1.type hook.autodev"
+    require_known_keys(GuestConfig.parse("".join(f"lxc.{key}: x\n" for key in known.split())))
+    with pytest.raises(ConfigError, match=r"lxc\.aa_profile"):
+        require_known_keys(GuestConfig.parse("lxc.aa_profile: unconfined\n"))

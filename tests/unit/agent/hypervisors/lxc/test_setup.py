@@ -13,6 +13,7 @@ from agent.hypervisors.lxc.setup.credentials import RootLogin, reset_identity, s
 from agent.hypervisors.lxc.setup.system import configure
 from agent.hypervisors.lxc.setup.tree import RootTree
 from kvorum.config import GuestConfig
+from kvorum.config.pending import effective
 from kvorum.errors import InvalidInput
 
 CONFIG = GuestConfig.parse(
@@ -203,3 +204,43 @@ def test_credentials_are_set_and_host_keys_replaced(tree):
 def test_invalid_credentials_are_refused(values):
     with pytest.raises(InvalidInput):
         RootLogin(*values)
+
+
+def test_the_routes_that_proxmox_wrote_for_a_routed_address_are_dropped():
+    routes = "".join(
+        f"\t{hook} ip route {verb} 192.0.2.1 dev eth0\n" for hook, verb in (("post-up", "add"), ("pre-down", "del"))
+    )
+    old = f"iface eth0 inet static\n# --- BEGIN PVE ---\n{routes}# --- END PVE ---\n\tpost-up ip route add 10.9.0.0/16 dev eth0\n"
+    new = render.ifupdown(old, interfaces(101, CONFIG))
+    assert "192.0.2.1" not in new and "PVE" not in new and "10.9.0.0/16" in new
+
+
+def test_a_short_name_gets_its_search_domain(tree):
+    configure(tree, 101, CONFIG.set("hostname", "mail"))
+    assert "10.0.0.5\tmail.example.org mail\n" in tree.read("etc/hosts")
+
+
+def test_markers_and_drop_ins_under_proxmox_file_names_are_honoured(tree):
+    directory = "etc/systemd/network"
+    config = CONFIG.set("ostype", "archlinux")
+    tree.write("usr/lib/systemd/systemd-networkd", "x")
+    configure(tree, 101, config)
+    tree.write(f"{directory}/eth0.network", "mine")
+    tree.write(f"{directory}/.pve-ignore.eth0.network", "\n")
+    tree.write(f"{directory}/eth1.network", "Description = Interface eth1 autoconfigured by PVE")
+    tree.write(f"{directory}/eth1.network.d/route.conf", "[Route]")
+    configure(tree, 101, config)
+    assert [name for name in tree.names(directory) if name.endswith("network") and name[0] != "."] == [
+        "eth0.network",
+        "eth1.network",
+    ]
+    assert tree.read(f"{directory}/eth0.network") == "mine"
+    assert "DHCP=ipv4" in tree.read(f"{directory}/eth1.network")
+    configure(tree, 101, config.without("net1"))
+    assert not tree.exists(f"{directory}/eth1.network") and tree.exists(f"{directory}/eth1.network.d/route.conf")
+
+
+def test_pending_changes_from_proxmox_are_no_snapshot():
+    text = "hostname: old\n\n[pve:pending]\nhostname: new\n"
+    config = GuestConfig.parse(text)
+    assert (config.snapshots, effective(config)["hostname"], config.render()) == ((), "new", text)
