@@ -1,7 +1,7 @@
 """Selection of the host devices for a VM's `hostpciN` and `usbN` settings."""
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from agent.store.edit import load
@@ -14,6 +14,10 @@ from .sysfs import HostDevice
 # VFIO accepts an IOMMU group whose other members have one of these drivers.
 _HARMLESS_DRIVERS = ("", "vfio-pci", "pci-stub", "pcieport")
 Mappings = Mapping[str, Mapping[str, mappings.DeviceMapping]]
+
+
+class NotConnected(Refused):
+    """A USB device is not plugged in."""
 
 
 def requests(config: GuestConfig) -> list[tuple[str, str, dict[str, str]]]:
@@ -35,9 +39,11 @@ def mapped_on(known: Mappings, node: str) -> set[str]:
     return {f"{kind}/{m.name}" for kind in known for m in known[kind].values() if not m.errors and m.on_node(node)}
 
 
-async def resolve(store: Any, node: str, config: GuestConfig, used: Mapping[str, str]) -> dict[str, tuple[str, ...]]:
+async def resolve(
+    store: Any, node: str, config: GuestConfig, used: Mapping[str, str], on_absent: Callable[[str], None] | None = None
+) -> dict[str, tuple[str, ...]]:
     devices = {kind: await asyncio.to_thread(sysfs.scan, kind) for kind in mappings.KINDS}
-    return select(config, node, await load_mappings(store), devices, used)
+    return select(config, node, await load_mappings(store), devices, used, on_absent=on_absent)
 
 
 def select(
@@ -46,8 +52,13 @@ def select(
     known: Mappings,
     devices: Mapping[str, Sequence[HostDevice]],
     used: Mapping[str, str],
+    *,
+    on_absent: Callable[[str], None] | None = None,
 ) -> dict[str, tuple[str, ...]]:
-    """Choose free devices for `Guest.devices`. `used` maps the addresses in use to their users. Raises Refused."""
+    """Choose free devices for `Guest.devices`. `used` maps the addresses in use to their users. Raises Refused.
+
+    With `on_absent`, a USB device that is not connected is left out and reported to it.
+    """
     chosen: dict[str, tuple[str, ...]] = {}
     taken = dict(used)
     for kind, key, options in requests(config):
@@ -57,10 +68,13 @@ def select(
                 chosen[key] = match(kind, entry, devices[kind], taken)
                 break
             except Refused as error:
-                causes.append(error.message)
+                causes.append(error)
         else:
-            raise Refused(f"{key}: {'; '.join(causes)}", remedy=f"see 'kvorum mapping devices {kind} {node}'")
-        taken |= dict.fromkeys(chosen[key], key)
+            cause = f"{key}: {'; '.join(error.message for error in causes)}"
+            if on_absent is None or not all(isinstance(error, NotConnected) for error in causes):
+                raise Refused(cause, remedy=f"see 'kvorum mapping devices {kind} {node}'")
+            on_absent(f"{cause}; it is attached when it appears")
+        taken |= dict.fromkeys(chosen.get(key, ()), key)
     own = taken.keys() - used.keys()
     groups = {device.iommu_group: device.path for device in devices["pci"] if device.path in own}
     for other in devices["pci"]:
@@ -82,7 +96,7 @@ def match(
     if kind == "usb":
         found = [one for one in devices if (entry.get("path", one.path), entry.get("id", one.id)) == (one.path, one.id)]
         if not found:
-            raise Refused(f"USB device {entry.get('id') or entry['path']} is not connected")
+            raise NotConnected(f"USB device {entry.get('id') or entry['path']} is not connected")
         addresses = [min((one.usb_address for one in found), key=lambda address: address in taken)]
     else:
         addresses = [one.path for one in _pci_functions(entry, devices)]

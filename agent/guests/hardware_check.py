@@ -10,6 +10,8 @@ from agent.hypervisors.kvm.domain_xml import describe
 from agent.hypervisors.kvm.driver import KvmDriver
 from agent.hypervisors.lxc.config import LxcHost, lxc_config
 from agent.hypervisors.lxc.driver import LxcDriver
+from agent.hypervisors.lxc.raw_keys import require_known_keys
+from agent.storage import Storages
 from kvorum.config.pending import effective
 from kvorum.errors import KvorumError
 from kvorum.preflight import Obstacle
@@ -19,19 +21,25 @@ from .context import OperationContext, resolve
 from .inventory import GuestFile
 
 
-async def hardware_obstacles(context: OperationContext, file: GuestFile) -> list[Obstacle]:
-    """Return the first error that the driver would raise for the config, with its pending changes."""
+async def hardware_obstacles(
+    context: OperationContext, file: GuestFile, storages: Storages | None = None
+) -> list[Obstacle]:
+    """Return the first error that this node's driver would raise for the config, with its pending changes.
+
+    `storages` is for a guest that is not imported yet. Its bridges and host devices are then left out of the check.
+    """
     driver = context.drivers[file.kind]
     try:
         # `vmgenid: 1` is replaced with a UUID during the start.
         file = replace(file, text=effective(file.config).without("vmgenid").render())
-        guest = resolve(file, await context.storages())
+        guest = resolve(file, storages or await context.storages())
         if cloudinit_drive.drives(file):
             documents(file.vmid, file.config, {})
-        bridges = read_bridges(guest.config.numbered("net").values())
+        bridges = {} if storages else read_bridges(guest.config.numbered("net").values())
         if isinstance(driver, KvmDriver):
-            if passthrough.requests(guest.config):
-                guest = replace(guest, devices=await passthrough.resolve(context.store, file.node, guest.config, {}))
+            if passthrough.requests(guest.config) and storages is None:
+                devices = await passthrough.resolve(context.store, file.node, guest.config, {}, lambda _: None)
+                guest = replace(guest, devices=devices)
             describe(guest, replace(driver.host, bridges=bridges))
             host_support.require_firmware(guest.config)
             if "-" in (machine := settings.machine(guest.config)):
@@ -40,6 +48,7 @@ async def hardware_obstacles(context: OperationContext, file: GuestFile) -> list
             # Device lines need the host's device numbers; the preflight check has found their paths.
             config = guest.config.without(*(f"dev{number}" for number in guest.config.numbered("dev")))
             lxc_config(replace(guest, config=config), LxcHost(v1_controllers=frozenset(), bridges=bridges))
+            require_known_keys(config)
     except KvorumError as error:
         key = error.details.get("field", "")
         parts = ("" if key in error.message else key, error.message, error.remedy)

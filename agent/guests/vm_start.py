@@ -88,7 +88,8 @@ async def launch(context: OperationContext, handle: TaskHandle, file: GuestFile,
         await cloudinit_drive.write_drives(await context.storages(), handle, file)
         if passthrough.requests(file.config) and isinstance(driver, KvmDriver):
             async with driver.device_lock:
-                devices = await passthrough.resolve(context.store, file.node, file.config, await driver.used_devices())
+                used = await driver.used_devices()
+                devices = await passthrough.resolve(context.store, file.node, file.config, used, handle.warn)
                 await driver.start(replace(guest, devices=devices), permit)
         else:
             await driver.start(guest, permit)

@@ -302,8 +302,12 @@ def test_a_full_storage_is_reported_and_fails_the_resume(lab, client, start):
 def test_a_mapping_is_checked_against_the_node(client, start):
     client.devices.create_mapping("usb", "stick", ["node=n1,id=ffff:fffe"])
     assert client.devices.mappings("usb", check_node="n2")[0].problems == ["no device on n2"]
-    with pytest.raises(KvorumError, match="usb0: USB device ffff:fffe is not connected"):
-        start(micro("local", usb0="mapping=stick"))
+    vmid = start(micro("local", usb0="mapping=stick"))
+    assert state(client, vmid) == "running"
+    logs = (line for task in client.tasks.list(vmid=vmid) for line in client.tasks.log(task.upid))
+    assert any("usb0: USB device ffff:fffe is not connected" in line for line in logs)
+    client.tasks.wait(client.guests.stop(vmid))
+    client.guests.update(vmid, {}, delete_keys=["usb0"])
     client.devices.delete_mapping("usb", "stick")
     assert not client.devices.mappings("usb")
 

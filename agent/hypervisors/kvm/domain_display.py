@@ -50,7 +50,8 @@ def display(config: Mapping[str, str], vnc: Path, spice: Path, notes: list[str])
 def _adapters(config: Mapping[str, str], kind: str, options: Mapping[str, str], notes: list[str]) -> list[Element]:
     model = element("model", {"type": _MODELS[kind]})
     if "memory" in options:
-        kib = parse_int(options["memory"], field="vga", minimum=4, maximum=512) * 1024
+        # QEMU rounds up to a power of two, but libvirt refuses other values.
+        kib = 1024 << (parse_int(options["memory"], field="vga", minimum=4, maximum=512) - 1).bit_length()
         if _MODELS[kind] == "qxl":
             model.attrib.update({"vgamem": str(kib), "ram": str(4 * kib), "vram": str(2 * kib)})
         elif kind in ("std", "vmware"):

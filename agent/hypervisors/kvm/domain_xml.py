@@ -195,6 +195,9 @@ def _firmware(config: GuestConfig, loader: list[Element]) -> list[Element]:
     os_ = element(
         "os", {}, element("type", {"arch": "x86_64", "machine": settings.machine(config)}, text="hvm"), *loader
     )
+    if not domain_firmware.is_uefi(config) and any(key.startswith("net") for key in boot_order(config)):
+        # The boot server may not be up yet.
+        os_.append(element("bios", {"rebootTimeout": "1000"}))
     if not parts:
         return [os_]
     os_.append(element("smbios", {"mode": "sysinfo"}))

@@ -8,7 +8,8 @@ from dataclasses import asdict, replace
 from typing import Any
 
 from agent.doctor.config_files import check_file
-from agent.guests.inventory import parse_guest_path
+from agent.guests.hardware_check import hardware_obstacles
+from agent.guests.inventory import GuestFile, parse_guest_path
 from agent.imports import image_index, pve
 from agent.imports.ovf import parse_ovf
 from agent.imports.pve_report import Item
@@ -17,7 +18,8 @@ from agent.services.authored_store import AuthoredStore
 from agent.services.idempotency import idempotent
 from agent.services.node_rpc import NodeRpcService, on_node
 from agent.services.registry import Registry
-from agent.storage import upload
+from agent.storage import Storages, upload
+from agent.storage.config import PATH as STORAGE_CFG
 from agent.storage.import_source import read_descriptor
 from agent.store import edit, transaction
 from kvorum.errors import InvalidInput, StaleVersion
@@ -79,6 +81,7 @@ class ImportService(NodeRpcService, rpc.ImportServiceServicer):
             pve.plan_import, dict(request.files), pve.Cluster(before, nodes, renamed)
         )
         await asyncio.to_thread(_add_file_problems, items, writes)
+        await self._add_start_problems(items, before | writes)
 
         def write(current: Any) -> dict[str, bytes]:
             if any(current[path] != before.get(path, b"") for path in writes):
@@ -95,6 +98,16 @@ class ImportService(NodeRpcService, rpc.ImportServiceServicer):
         return pb.ImportPveConfigResponse(
             items=[pb.ImportItem(**asdict(item)) for item in items], paths=writes, applied=applies
         )
+
+    async def _add_start_problems(self, items: list[Item], files: dict[str, bytes]) -> None:
+        """Report what would refuse each guest's start. This node's QEMU, firmware and LXC stand in for its node's."""
+        storages = Storages.parse(files.get(STORAGE_CFG, b""))
+        for item in items:
+            if (place := parse_guest_path(item.path)) and item.path in files and not item.errors:
+                node, kind, vmid = place
+                file = GuestFile(vmid, kind, node, files[item.path].decode(errors="replace"), 0, 0)
+                item.errors += map(str, await hardware_obstacles(self._host, file, storages))
+                await asyncio.sleep(0)
 
 
 def _add_file_problems(items: list[Item], writes: dict[str, bytes]) -> None:

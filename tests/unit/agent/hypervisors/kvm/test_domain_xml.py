@@ -289,3 +289,7 @@ def test_saved_memory_cannot_be_attached():
 def test_a_config_that_the_first_release_started_still_starts(line):
     assert preflight("vm", guest(line).config, NodeFacts("n1")) == []
     SCHEMA.assertValid(etree.fromstring(domain_xml(guest(line), KVM)))
+
+
+def test_video_memory_is_rounded_up_to_a_power_of_two() -> None:
+    assert [found(f"vga: qxl,memory={mib}", "//video/model/@vgamem") for mib in (32, 48)] == [["32768"], ["65536"]]
