@@ -3,6 +3,7 @@
 from agent.access.authz.rule import (
     AUTHENTICATED,
     LOCAL_ROOT,
+    NODES,
     OPEN,
     ROOT,
     ROOT_AND_NODES,
@@ -31,6 +32,7 @@ RULES = service(
     UpdateClusterLink=ROOT,
     DeleteClusterLink=ROOT,
     CheckLinkAddress=ROOT,
+    ProbeAddress=NODES,
     PlanClusterRecovery=LOCAL_ROOT,
     RecoverCluster=LOCAL_ROOT,
     RejoinCluster=LOCAL_ROOT,
