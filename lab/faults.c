@@ -14,6 +14,7 @@
 #include <sys/stat.h>
 #include <sys/syscall.h>
 #include <sys/time.h>
+#include <sys/timex.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -86,6 +87,9 @@ time_t time(time_t *copy) {
     time_t now = REAL(time)(NULL) + faults->clock_s;
     return copy ? *copy = now : now;
 }
+
+/* Setting a clock marks it as not synchronized. */
+int adjtimex(struct timex *state) { return faults->clock_s ? TIME_ERROR : REAL(adjtimex)(state); }
 
 /* No monotonic clock reaches a billion seconds. */
 #define SHIFTED(at) (&(struct timespec){(at)->tv_sec - ((at)->tv_sec > 1000000000 ? faults->clock_s : 0), (at)->tv_nsec})

@@ -24,7 +24,7 @@ from agent.membership.peers import host_port, secure_channel
 from agent.membership.view import Member, Membership, MembershipView
 from agent.pki import certificates, key_files
 from agent.store.connection import LocalClusterfs
-from agent.system import clock
+from clusterfs import cluster_time
 from ha import lease_state
 from ha.keeper.watchdog_choice import Devices
 from kvorum.errors import Busy, KvorumError, NotFound
@@ -108,7 +108,7 @@ def _read_host(paths: Paths) -> Facts:
         pooled_bytes=sum(_device_bytes(link) for link in Path("/var/lib/ceph").glob("*/*/block")),
         free_disk_bytes=shutil.disk_usage(next(path for path in paths.identity.parents if path.exists())).free,
         bridges=[one.name for one in host_facts.interfaces() if one.type == "bridge" and one.is_up],
-        is_clock_synchronized=clock.is_synchronized(),
+        is_clock_synchronized=cluster_time.is_synchronized(),
         listening_ports=frozenset(int(row[1].rpartition(":")[2], 16) for row in tcp if row[3] == _TCP_LISTEN),
         services={name: _accepts(path) for name, path in sockets.items()}
         | {name: _is_locked(path) for name, path in locks.items()},

@@ -17,6 +17,7 @@ from itertools import takewhile
 
 import msgspec
 
+from clusterfs.cluster_time import boottime_s
 from clusterfs.state import history, path_rules, snapshot
 from clusterfs.state.apply import State, apply
 from clusterfs.state.commands import LeaseAcquire, LeaseRenew, MalformedEntry, decode, stamped
@@ -67,10 +68,6 @@ class Compacted(Exception):
         self.oldest_index = oldest_index
 
 
-def boottime_s() -> float:
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
-
-
 class StoreMachine:
     """The store's `clusterfs.raft.StateMachine`. One thread calls `apply` and `restore`, in log order."""
 
@@ -81,6 +78,7 @@ class StoreMachine:
         ring: int = EVENT_RING,
         on_broken: Callable[[AssertionError], None] = lambda _error: None,
         on_change: Callable[[], None] = lambda: None,
+        stamp_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
     ) -> None:
         """Create an empty state machine.
 
@@ -88,6 +86,7 @@ class StoreMachine:
         runs after the tree changes and before any client gets a response.
         """
         self._on_change = on_change
+        self._stamp_ms = stamp_ms
         self._clock = clock
         self._on_broken = on_broken
         self._view = StateView(State(), 0)
@@ -114,10 +113,9 @@ class StoreMachine:
     def state(self) -> State:
         return self._view.state
 
-    @staticmethod
-    def stamp(entry: bytes) -> bytes:
-        """Stamp an entry with the leader's time before it is appended."""
-        return stamped(entry, time_ms=time.time_ns() // 1_000_000)
+    def stamp(self, entry: bytes) -> bytes:
+        """Stamp an entry with the cluster's time, on the leader, before it is appended."""
+        return stamped(entry, time_ms=self._stamp_ms())
 
     def apply(self, index: int, entry: bytes) -> Result:
         """Apply a committed entry.

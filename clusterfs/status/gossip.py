@@ -21,6 +21,7 @@ from kvorum.errors import InvalidInput, QuotaExceeded
 from . import clusterlog, table
 from .clusterlog import LogLine, Rings
 from .table import Delta, Digest, GossipMessage, LogLines, StatusTable
+from .timekeeper import Timekeeper
 
 log = logging.getLogger(__name__)
 
@@ -64,12 +65,14 @@ class Gossip:
         send: Send,
         clock: Callable[[], float] = time.monotonic,
         wall: Callable[[], float] = time.time,
+        timekeeper: Timekeeper | None = None,
     ) -> None:
         self.uid = uid
         self.name = name
         self._send = send
         self._clock = clock
         self._wall = wall
+        self._timekeeper = timekeeper
         self.changed = threading.Condition()
         self._status_tables: Mapping[str, StatusTable] = {uid: StatusTable(int(wall() * 1e6))}
         self._rings: Rings = {}
@@ -253,13 +256,18 @@ class Gossip:
         connected = self._connected
         for uid in connected:
             self._heard[uid] = now
+        has_digest = False
         while self._inbox:
             uid, payload = self._inbox.popleft()
             try:
-                self._hear(uid, table.decode(payload), now)
+                message = table.decode(payload)
+                has_digest |= isinstance(message, Digest)
+                self._hear(uid, message, now)
             except ValueError as error:
                 log.warning("invalid gossip message from %s: %s", uid, error)
         self._publish()
+        if self._timekeeper is not None and (has_digest or now >= self._digest_at):
+            self._timekeeper.update(connected)
         if now >= self._digest_at:
             self._digest_at = now + DIGEST_INTERVAL_S
             self._send_periodic_digest(connected)
@@ -307,6 +315,8 @@ class Gossip:
             self._send_message(self._digest(), uid)
 
     def _on_digest(self, uid: str, digest: Digest, now: float) -> None:
+        if self._timekeeper is not None and digest.time_s is not None:
+            self._timekeeper.hear(uid, digest.time_s)
         for other in {uid, *digest.connected} - {self.uid}:
             self._heard[other] = now
         if self.uid in digest.status_tables:
@@ -378,6 +388,7 @@ class Gossip:
             {uid: (status_table.incarnation, status_table.known) for uid, status_table in self._status_tables.items()},
             {node: self._check(node, ring) for node, ring in self._rings.items()},
             sorted(self._connected),
+            self._wall(),
         )
 
     def _check(self, node: str, ring: tuple[LogLine, ...]) -> tuple[int, int]:

@@ -22,6 +22,8 @@ MAX_DELETED = 1024
 
 # Limit on counters from peers, low enough that incrementing them cannot overflow the encoding.
 MAX_COUNT = 1 << 62
+# Linux cannot set its clock beyond this.
+MAX_TIME_S = 1 << 34
 # Maximum number of nodes in a digest.
 MAX_NODES = 1024
 
@@ -78,13 +80,15 @@ class Digest(msgspec.Struct, frozen=True, tag="digest"):
     """A summary of the sender's state: (incarnation, known) per status table, a checksum per log, and its connected
     peers.
 
-    `turn` counts the sender's digests and rotates which peer relays other nodes' logs.
+    `turn` counts the sender's digests and rotates which peer relays other nodes' logs. `time_s` is the sender's clock,
+    which releases up to 0.3.0 do not send.
     """
 
     turn: int
     status_tables: dict[str, tuple[int, int]] = msgspec.field(name="shelves")
     logs: dict[str, tuple[int, int]]
     connected: list[str]
+    time_s: float | None = None
 
 
 class LogLines(msgspec.Struct, frozen=True, tag="lines"):
@@ -134,6 +138,8 @@ def decode(payload: bytes) -> GossipMessage:
                 raise ValueError(f"a digest must not list more than {MAX_NODES} nodes")
             if not all(0 <= number < MAX_COUNT for pair in status_tables.values() for number in pair):
                 raise ValueError("a number is out of range")
+            if not 0 <= (message.time_s or 0) < MAX_TIME_S:
+                raise ValueError("the time is out of range")
     return message
 
 

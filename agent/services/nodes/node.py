@@ -28,6 +28,7 @@ from agent.services.guest_runtime import GuestRuntime
 from agent.services.registry import Registry
 from agent.system import clock
 from agent.system.systemd import SYSTEMD
+from clusterfs import cluster_time
 from kvorum import __version__
 from kvorum.config import startup
 from kvorum.errors import CommandFailed, KvorumError, Unsupported
@@ -78,7 +79,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             time=now,
             timezone=zone,
             utc_offset_seconds=time.localtime(now).tm_gmtoff,
-            synchronized=clock.is_synchronized(),
+            synchronized=cluster_time.is_synchronized(),
             time_service=service,
         )
 
