@@ -202,6 +202,7 @@ def _quorum(facts: Facts) -> Check:
     online = f"{len(view.members) - len(view.missing)} of {len(view.members)} nodes online"
     fix = f"start {', '.join(view.missing) or 'the other nodes'} and allow TCP port {RAFT_PORT} between the nodes"
     if not view.is_quorate:
+        fix = fix if view.missing else "run 'kvorum health', which names nodes with a slow or full disk"
         return Check("quorum", "failure", f"no quorum: {online}", fix)
     if view.missing:
         return Check("quorum", "warning", online, fix)

@@ -30,6 +30,11 @@ class Notify(StrEnum):
 TITLES = {
     "no-quorum": "No quorum",
     "store-down": "Config store not responding",
+    "store-slow": "Config store disk slow",
+    "store-full": "Config store disk full",
+    "store-lagging": "Config store behind",
+    "store-lost-entries": "Config store lost changes",
+    "clock-offset": "Clock wrong",
     "node-offline": "Node offline",
     "node-maintenance": "Node in maintenance",
     "agent-down": "Agent not reporting",
@@ -56,6 +61,7 @@ TITLES = {
     "network-rolled-back": "Network change rolled back",
     "certificate-expiring": "Certificate expiring",
     "reboot-required": "Reboot required",
+    "qm-scope": "qm and pct reach other nodes",
     "host-check": "Host check",
     "update-failed": "Cluster update failed",
 }

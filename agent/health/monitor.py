@@ -1,7 +1,7 @@
 """Runs the health checks, exchanges their results with the other nodes and keeps the merged list.
 
-Requests only read that list. Idle, a node compares its membership view every two seconds and makes one status call
-every fifteen.
+Requests only read that list. Idle, a node compares its membership view every two seconds and makes a status call
+every few.
 """
 
 import asyncio
@@ -66,6 +66,7 @@ class HealthMonitor:
         self.node_checks: list[Check] = []
         self.cluster_checks: list[Check] = []
         self._wake = asyncio.Event()
+        self._unsaved = asyncio.Event()
         # Increases whenever the public attributes change.
         self.revision = 0
         self._begin(_Saved())
@@ -139,7 +140,8 @@ class HealthMonitor:
     async def _run_as(self, uid: str, name: str, notify: Callable[[Notification], Awaitable[None]]) -> None:
         """Run until this node leaves its cluster or is renamed."""
         async with asyncio.TaskGroup() as group:
-            tasks = [group.create_task(work) for work in (self._follow_reports(), self._follow_events(name))]
+            loops = (self._follow_reports(), self._follow_events(name), self._save())
+            tasks = [group.create_task(work) for work in loops]
             for check in self.node_checks:
                 previous = partial(self._previous, check, is_own=True)
                 tasks.append(group.create_task(repeat(check, previous, partial(self.deliver, check.name))))
@@ -327,10 +329,17 @@ class HealthMonitor:
             before = self._saved
             self._saved = saved
             if _lasting(saved) != _lasting(before):
-                try:
-                    await asyncio.to_thread(write_atomically, self._path, msgspec.json.encode(saved), mode=0o600)
-                except OSError as error:
-                    log.warning("cannot save the health state: %s", error)
+                self._unsaved.set()
+
+    async def _save(self) -> None:
+        """Write the state whenever it has changed. The main loop does not wait for this, so it can report a hung disk."""
+        while True:
+            await self._unsaved.wait()
+            self._unsaved.clear()
+            try:
+                await asyncio.to_thread(write_atomically, self._path, msgspec.json.encode(self._saved), mode=0o600)
+            except OSError as error:
+                log.warning("cannot save the health state: %s", error)
 
     def _load(self, uid: str) -> _Saved:
         with suppress(OSError, msgspec.DecodeError, UnicodeDecodeError):

@@ -29,7 +29,9 @@ _PAUSES = {
     "guest-panicked": ("because its operating system crashed", "Look at its console, then reset it."),
 }
 # Host checks that are no fault, or that have a kind of their own.
-_OTHER_CHECKS = re.compile(r"iommu|virtualization|quorum|versions|firewall rules|link.*|.*-certificate")
+_OTHER_CHECKS = re.compile(
+    r"iommu|virtualization|quorum|versions|firewall rules|link.*|.*-certificate|store-.*|clock-.*"
+)
 
 
 def of_members(view: MembershipView, silent: Collection[str]) -> Iterator[Finding]:

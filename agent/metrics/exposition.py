@@ -65,6 +65,10 @@ class ClusterMetrics:
     applied_index: int
     members: Mapping[str, bool]
     tasks: Mapping[str, int]
+    sync_s: float = 0.0
+    lag_entries: int = 0
+    is_disk_full: bool = False
+    clock_offset_s: float = 0.0
     # Whether each cluster link works, by link number and member.
     links: Mapping[tuple[int, str], bool] = field(default_factory=dict)
 
@@ -108,6 +112,10 @@ def _of_cluster(facts: ClusterMetrics) -> Iterator[Metric]:
         ("kvorum_store_leader", "1 if this node is the Raft leader", facts.is_leader),
         ("kvorum_store_term", "Current Raft term", facts.term),
         ("kvorum_store_applied_index", "Index of the last change that this replica has applied", facts.applied_index),
+        ("kvorum_store_sync_seconds", "Slowest write to the log in the last one to two minutes", facts.sync_s),
+        ("kvorum_store_lag_entries", "Committed entries that this replica has not applied", facts.lag_entries),
+        ("kvorum_store_disk_full", "1 if this node has no space for its log", facts.is_disk_full),
+        ("kvorum_node_clock_offset_seconds", "How far the clock is ahead of the cluster's", facts.clock_offset_s),
     ):
         yield GaugeMetricFamily(name, text, value=float(value))
     online = GaugeMetricFamily(

@@ -22,6 +22,7 @@ from agent.metrics.series import Subject, Timeframe
 from agent.services.forwarding import Forwarding
 from agent.services.guest_runtime import GuestRuntime
 from agent.services.registry import Registry
+from clusterfs import cluster_time
 from kvorum import __version__
 from kvorum.ids import guest_resource, node_resource, parse_guest_resource, parse_node_resource
 from kvorum.v1 import metrics_pb2 as pb
@@ -134,6 +135,10 @@ class MetricsService(metrics_pb2_grpc.MetricsServiceServicer):
             is_leader=status.leader_uid == status.self_uid,
             term=status.term,
             applied_index=status.applied_index,
+            sync_s=status.sync_seconds,
+            lag_entries=status.lag_entries,
+            is_disk_full=status.disk_full,
+            clock_offset_s=round(cluster_time.read().offset_s(), 3),
             members={one.name: one.connected or one.uid == status.self_uid for one in status.members},
             links=view_of(status).link_states(),
             tasks=Counter(str(record.state) for record in self._context.tasks.newest_first()),

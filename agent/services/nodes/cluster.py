@@ -11,15 +11,20 @@ from google.protobuf import timestamp_pb2
 
 from agent.access.authn.setup import SetupTickets
 from agent.access.caller import current_caller
+from agent.doctor.store_faults import LAGGING
+from agent.health.monitor import HealthMonitor
 from agent.membership import address, admission, bootstrap, join, leave, links, recovery, rename
-from agent.membership.core import MembershipContext, authority, require_own_address
+from agent.membership.core import MembershipContext, authority
+from agent.membership.probe import probe
 from agent.membership.status import ClusterStatus
 from agent.pki.certificates import sign_user
 from agent.pki.join_token import render_token
 from agent.rpc import gateway_socket
 from agent.services.registry import Registry
+from kvorum.cluster_links import normalize
 from kvorum.errors import InvalidInput, KvorumError, Refused
 from kvorum.ids import node_resource, parse_node_resource
+from kvorum.node import RAFT_PORT
 from kvorum.privileges import ROOT_USER
 from kvorum.v1 import cluster_pb2 as pb
 from kvorum.v1 import cluster_pb2_grpc
@@ -32,7 +37,8 @@ USER_MAX = 64
 
 
 class ClusterService(cluster_pb2_grpc.ClusterServiceServicer):
-    def __init__(self, core: MembershipContext, setup: SetupTickets) -> None:
+    def __init__(self, core: MembershipContext, setup: SetupTickets, health: HealthMonitor) -> None:
+        self._health = health
         self._core = core
         self._setup = setup
         self._status = ClusterStatus(core)
@@ -59,6 +65,7 @@ class ClusterService(cluster_pb2_grpc.ClusterServiceServicer):
                 local_address=request.local_address,
                 node_name=request.node_name,
                 witness=request.witness,
+                force=request.force,
             )
         return pb.JoinClusterResponse(node=self._local_node())
 
@@ -86,8 +93,7 @@ class ClusterService(cluster_pb2_grpc.ClusterServiceServicer):
         )
 
     async def LeaveCluster(self, request: pb.LeaveClusterRequest, context: object) -> pb.LeaveClusterResponse:
-        await leave.leave_cluster(self._core, force=request.force)
-        return pb.LeaveClusterResponse()
+        return await leave.leave_cluster(self._core, force=request.force)
 
     async def RemoveNode(self, request: pb.RemoveNodeRequest, context: object) -> pb.RemoveNodeResponse:
         name = parse_node_resource(request.name, field="name")
@@ -105,7 +111,7 @@ class ClusterService(cluster_pb2_grpc.ClusterServiceServicer):
         return pb.SetNodeAddressResponse()
 
     async def ReaddressNode(self, request: pb.ReaddressNodeRequest, context: object) -> pb.ReaddressNodeResponse:
-        await address.readdress(self._core, address=request.address)
+        await address.readdress(self._core, address=request.address, peers=request.peers)
         return pb.ReaddressNodeResponse()
 
     async def UpdateClusterLink(
@@ -124,8 +130,12 @@ class ClusterService(cluster_pb2_grpc.ClusterServiceServicer):
     async def CheckLinkAddress(
         self, request: pb.CheckLinkAddressRequest, context: object
     ) -> pb.CheckLinkAddressResponse:
-        require_own_address(request.address, field_name="address")
+        await links.check_address(self._core, request.number, request.address, request.sources)
         return pb.CheckLinkAddressResponse()
+
+    async def ProbeAddress(self, request: pb.ProbeAddressRequest, context: object) -> pb.ProbeAddressResponse:
+        failure = await probe(normalize(request.source), normalize(request.address), RAFT_PORT)
+        return pb.ProbeAddressResponse(failure=failure or "")
 
     async def PlanClusterRecovery(
         self, request: pb.PlanClusterRecoveryRequest, context: object
@@ -156,7 +166,11 @@ class ClusterService(cluster_pb2_grpc.ClusterServiceServicer):
     async def GetClusterStatus(
         self, request: pb.GetClusterStatusRequest, context: object
     ) -> pb.GetClusterStatusResponse:
-        return await self._status.status(current_caller())
+        status = await self._status.status(current_caller())
+        lagging = {one.object for one in self._health.problems.values() if one.kind == LAGGING}
+        for node in status.nodes:
+            node.lagging = node.name in lagging
+        return status
 
     async def ListNodes(self, request: pb.ListNodesRequest, context: object) -> pb.ListNodesResponse:
         self._core.require_identity()
@@ -223,9 +237,9 @@ class ClusterService(cluster_pb2_grpc.ClusterServiceServicer):
 
     async def _add_own_links(self, addresses: Mapping[int, str]) -> None:
         name = self._core.require_identity().name
-        for number, address in sorted(addresses.items()):
+        for number, own in sorted(addresses.items()):
             try:
-                await links.update_link(self._core, number, {name: address}, None, author=current_caller().author)
+                await links.update_link(self._core, number, {name: own}, None, author=current_caller().author)
             except KvorumError as error:
                 raise Refused(
                     f"this node is now in the cluster, but not on link {number}: {error.message}",
@@ -244,5 +258,5 @@ def parse_user_field(text: str) -> str:
 
 
 def register(registry: Registry) -> None:
-    service = ClusterService(registry.core, registry.access.setup)
+    service = ClusterService(registry.core, registry.access.setup, registry.health)
     cluster_pb2_grpc.add_ClusterServiceServicer_to_server(service, registry.server)

@@ -10,11 +10,12 @@ import rich_click as click
 from kvorum import epochs
 from kvorum.cli._printing import print_result
 from kvorum.cli.nodes.cpu_baseline import cpu_baseline
-from kvorum.cli.nodes.links import link, link_option, print_links
+from kvorum.cli.nodes.links import _pairs, link, link_option, print_links
 from kvorum.cli.nodes.options import CLUSTER_COMMANDS
 from kvorum.cli.nodes.update import update
 from kvorum.cli.output import as_json, local_time, output_option, print_fields, print_table, short
 from kvorum.cli.session import Session
+from kvorum.node import STATE
 
 if typing.TYPE_CHECKING:
     from kvorum.v1 import cluster_pb2 as pb
@@ -85,6 +86,7 @@ def token(session: Session, ttl_s: int, output: str) -> None:
 @click.option("--address", "local_address", default="", help="IP address of this node on the cluster network.")
 @click.option("--name", "node_name", default="", help="Node name. Default: the host name.")
 @click.option("--witness", is_flag=True, help="Join as a witness: votes, but has no mount and no guests.")
+@click.option("--force", is_flag=True, help="Join although guests from an earlier cluster are running.")
 @link_option
 @output_option
 @click.pass_obj
@@ -95,6 +97,7 @@ def join(
     local_address: str,
     node_name: str,
     witness: bool,
+    force: bool,
     links: dict[int, str],
     output: str,
 ) -> None:
@@ -112,18 +115,24 @@ def join(
     if token == "-":  # noqa: S105
         token = sys.stdin.read().strip()
     node = session.client.cluster.join(
-        address, token, local_address=local_address, node_name=node_name, witness=witness, links=links
+        address, token, local_address=local_address, node_name=node_name, witness=witness, links=links, force=force
     )
     print_result(output, node, lines=[f"joined as {short(node.name)} ({node.address})"])
 
 
 @cluster.command()
-@click.option("--force", is_flag=True, help="Leave even if this node owns guests. Their configs stay in the cluster.")
+@click.option("--force", is_flag=True, help="Leave even if this node has guests. They keep running, and their configs stay in the cluster.")
 @click.pass_obj
 def leave(session: Session, force: bool) -> None:
     """Leave the cluster and clean up this node's cluster state."""
-    session.client.cluster.leave(force=force)
+    left = session.client.cluster.leave(force=force)
     click.echo("this node has left its cluster")
+    archive = left.archive_path or f"{STATE}/clusterfs-retired-* once kvorum-clusterfs starts"
+    click.echo(f"its copy of the configuration is in {archive}; 'kvorum store export --state-dir' reads it", err=True)
+    click.echo("warning: that copy has the cluster's CA key and other secrets; delete it unless you need it", err=True)
+    if left.running_guests:
+        guests = ", ".join(left.running_guests)
+        click.echo(f"warning: shut down these guests, which still run here, before they start elsewhere: {guests}", err=True)
 
 
 @cluster.command()
@@ -187,17 +196,20 @@ def recover(session: Session, from_this_node: bool, confirm: str, force: bool, d
 
 @cluster.command()
 @click.option("--local", "address", required=True, metavar="IP", help="The host's new IP address.")
+@click.option("--peer", "peers", multiple=True, metavar="NODE=IP", help="Another node's new address (repeatable).")
 @click.pass_obj
-def readdress(session: Session, address: str) -> None:
+def readdress(session: Session, address: str, peers: tuple[str, ...]) -> None:
     """Update the cluster after this host's IP address has changed.
 
-    If the host still has its old address, use 'kvorum node set-address' instead.
+    If the host still has its old address, use 'kvorum node set-address' instead. If the other nodes have new addresses
+    too, give them with --peer.
 
     \b
-    Example:
+    Examples:
       kvorum cluster readdress --local 192.168.1.33
+      kvorum cluster readdress --local 10.0.5.1 --peer n2=10.0.5.2 --peer n3=10.0.5.3
     """
-    session.client.cluster.readdress(address)
+    session.client.cluster.readdress(address, peers=_pairs(peers, "NODE=IP"))
     click.echo(f"this node's address is now {address}")
 
 
@@ -308,7 +320,7 @@ def node_row(node: object) -> dict[str, object]:
     return {
         "name": short(fields["name"]) + (" *" if fields["local"] else ""),
         "address": fields["address"],
-        "state": fields["state"].removeprefix("NODE_STATE_").lower(),
+        "state": fields["state"].removeprefix("NODE_STATE_").lower() + (", lagging" if fields.get("lagging") else ""),
         "role": _role(fields),
         "acceleration": fields["acceleration"],
         "uid": fields["uid"],

@@ -17,6 +17,10 @@ const ICONS: Record<string, typeof Info> = { error: CircleAlert, warning: Triang
 const FIXES: Record<string, [page: string, label: string]> = {
   "no-quorum": ["/cluster", "Show nodes"],
   "node-offline": ["/cluster", "Show nodes"],
+  "store-slow": ["doctor", "Open health checks"],
+  "store-full": ["doctor", "Open health checks"],
+  "store-lagging": ["doctor", "Open health checks"],
+  "clock-offset": ["doctor", "Open health checks"],
   "link-down": ["/cluster", "Show links"],
   "node-maintenance": ["maintenance", "Open maintenance"],
   "backup-failed": ["backups", "Open backups"],

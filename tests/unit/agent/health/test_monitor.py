@@ -339,3 +339,14 @@ async def test_the_reasons_of_ha_name_other_guests_and_need_the_right_to_read_ha
         for user, is_shown in (("owner@pve", False), ("auditor@pve", True)):
             (problem,) = (await call(n1, "GetHealth", user)).problems
             assert problem.cause.startswith("VM 100 ") and ("vm:200" in problem.cause) == is_shown
+
+
+def test_a_node_whose_disk_hangs_still_reports(tmp_path, monkeypatch):
+    async def run(cluster):
+        await cluster.start()
+        monkeypatch.setattr("asyncio.to_thread", lambda *_, **__: sleep(1e6))
+        await cluster.set(cluster.nodes["n2"].findings, FULL)
+        await cluster.set(cluster.nodes["n2"].findings, PAUSED)
+        assert PAUSED.id in cluster.nodes["n1"].monitor.problems
+
+    run_in_virtual_time(monkeypatch, run(Cluster(tmp_path)))
