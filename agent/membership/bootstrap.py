@@ -25,7 +25,8 @@ STORAGE_CFG = """dir: local
 \tpath /var/lib/vz
 \tcontent images,rootdir,vztmpl,iso,import,backup,snippets
 """
-DATACENTER_CFG = ""
+# The option's default is that of earlier releases, whose clusters keep it.
+DATACENTER_CFG = "qm-scope: node\n"
 
 
 async def create_cluster(core: MembershipContext, *, cluster_name: str, address: str) -> None:

@@ -3,14 +3,15 @@
 import os
 import sys
 from collections.abc import Iterable, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
+from itertools import takewhile
 
 import rich_click as click
 
 from gateway.errors import ApiError
 from gateway.parameters import MISSING, check
-from gateway.shell import formats, inputs
-from gateway.shell.native import native_arguments, released_arguments, run_native
+from gateway.shell import formats, inputs, this_node
+from gateway.shell.native import guest_line, native_arguments, released_arguments, run_native, split_own_options
 from gateway.shell.parser import REST, HelpRequested, Syntax, UsageError, find_verb, next_words, parse
 from gateway.shell.table import PROGRAMS
 from gateway.shell.usage import help_text, synopsis
@@ -95,9 +96,14 @@ def _run_verb(session: Session, command: str, verb: Verb | Native, rest: Sequenc
     program, syntax = command.partition(" ")[0], syntax_of(verb)
     # `--output` is a prefix of `--output-format`, but selects the JSON of Kvorum's own commands.
     has_output = not syntax.ends_with_command and any(word.partition("=")[0] in ("-o", "--output") for word in rest)
+    others, own = ([*rest], []) if syntax.ends_with_command else split_own_options(rest)
+    if program in this_node.DIRECTORIES and own and "--help" not in rest:
+        # These options select the 0.2 command, which must not change what the rest of the line means.
+        with suppress(UsageError, HelpRequested):
+            if arguments := released_arguments(program, [*guest_line(command, others, syntax), *own], ("o", "output")):
+                return _run_released(session, program, arguments)
     if has_output and (arguments := released_arguments(program, words, ("o", "output"))):
-        run_native(arguments)
-        return 0
+        return _run_released(session, program, arguments)
     try:
         given = _parameters(rest, syntax, reads_inputs=program != "pvesh")
     except HelpRequested:
@@ -105,15 +111,29 @@ def _run_verb(session: Session, command: str, verb: Verb | Native, rest: Sequenc
         return 0
     except UsageError as error:
         if MISSING not in error.errors.values() and (arguments := released_arguments(program, words, error.errors)):
-            run_native(arguments)
-            return 0
+            return _run_released(session, program, arguments)
         problems = (f"{name}: {why}" for name, why in error.errors.items())
         _print([f"400 {error}", *problems, synopsis(command, syntax)], err=True)
         return FAILURE
+    if program in this_node.DIRECTORIES and "vmid" in given and command.split()[1] not in ("create", "restore"):
+        this_node.require_here(session, program, given["vmid"])
+    if command in ("pct exec", "pct enter"):
+        this_node.attach(
+            session, given["vmid"], given.get("command", ()), keeps_environment=given.get("keep-env", True)
+        )
     if isinstance(verb, Native):
         run_native(native_arguments(verb, given))
     else:
         _call(session, verb, given)
+    return 0
+
+
+def _run_released(session: Session, program: str, arguments: Sequence[str]) -> int:
+    if program in this_node.DIRECTORIES and arguments[0] != "backup":
+        # The IDs follow the command's name, except for a guest that is being created.
+        for vmid in takewhile(str.isdecimal, arguments[2:]):
+            this_node.require_here(session, program, int(vmid))
+    run_native(arguments)
     return 0
 
 

@@ -1,5 +1,6 @@
 """The verbs of `qm` and `pct` that take more than one call, or adjust their parameters."""
 
+import os
 import re
 import sys
 import time
@@ -10,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 import rich_click as click
 
 from gateway.errors import ApiError
+from gateway.shell.inputs import with_unit
 from gateway.shell.verb import Parameters, Verb
 from kvorum.cli.guests.common import print_notices
 from kvorum.cli.guests.monitor import read_commands
@@ -64,10 +66,7 @@ def update(api: "Api", verb: Verb, given: Parameters) -> None:
 
 
 def resize(api: "Api", verb: Verb, given: Parameters) -> Any:
-    """Grow a disk. A size without a unit is in bytes, unless it is too small for that: Kvorum 0.2 took it as GiB."""
-    if re.fullmatch(r"\+?[0-9]{1,4}(\.[0-9]+)?", given["size"]):
-        given["size"] += "G"
-    return api.call(verb.route, given)
+    return api.call(verb.route, given | {"size": with_unit(given["size"])})
 
 
 def import_disk(api: "Api", verb: Verb, given: Parameters) -> list[str]:
@@ -202,8 +201,13 @@ def serial_port(given: Parameters) -> Parameters:
 def without_environment(given: Parameters) -> Parameters:
     if given.pop("keep-env", False):
         remedy = "set the variables in the command: env NAME=VALUE PROGRAM"
-        raise InvalidInput("the caller's environment cannot be passed into a container", remedy=remedy)
+        raise InvalidInput("the environment is passed only by root on the container's node", remedy=remedy)
     return given
+
+
+def with_umask(given: Parameters) -> Parameters:
+    os.umask(umask := os.umask(0))
+    return given | {"umask": f"{umask:03o}"}
 
 
 def back_up(api: "Api", verb: Verb, given: Parameters) -> None:

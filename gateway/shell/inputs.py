@@ -1,6 +1,7 @@
 """Options whose command-line value differs from the API's: passwords to prompt for, and files to read."""
 
 import base64
+import re
 import sys
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -72,3 +73,13 @@ def _read_password() -> str:
     if second not in ("", first):
         raise InvalidInput("the passwords do not match")
     return first
+
+
+def with_unit(size: str) -> str:
+    """Return a disk size with its unit. That is bytes, unless the size is too small for it: Kvorum 0.2 took it as GiB."""
+    if re.fullmatch(r"\+?[0-9]{1,4}(\.[0-9]+)?", size):
+        click.echo(f"warning: {size} has no unit and is taken as {size}G; Proxmox VE would take it as bytes", err=True)
+        return f"{size}G"
+    if match := re.fullmatch(r"(\+?)([0-9]{5,18})", size):
+        return f"{match[1]}{-(-int(match[2]) // 1024)}K"
+    return size

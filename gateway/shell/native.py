@@ -6,7 +6,8 @@ import rich_click as click
 from click import Group, get_current_context
 from click.exceptions import ClickException
 
-from gateway.shell.parser import REST
+from gateway.shell.inputs import with_unit
+from gateway.shell.parser import REST, Syntax, parse
 from gateway.shell.verb import Native, Parameters
 from kvorum.cli.setup.alias_translation import translate
 from kvorum.errors import KvorumError
@@ -24,6 +25,27 @@ def native_arguments(verb: Native, given: Parameters) -> list[str]:
     pairs = ((name, one) for name, value in values.items() for one in (value if isinstance(value, list) else [value]))
     flags = [f"--{name}" if value is True else f"--{name}={value}" for name, value in pairs if value is not False]
     return [*verb.command.split(), *flags, "--", *positional]
+
+
+def split_own_options(words: Sequence[str]) -> tuple[list[str], list[str]]:
+    """Return a line's other words, and the options that change only waiting and output."""
+    others: list[str] = []
+    own: list[str] = []
+    for word in words:
+        is_value = own[-1:] in (["-o"], ["--output"])
+        is_own = word in ("--wait", "--no-wait", "--dry-run") or word.partition("=")[0] in ("-o", "--output")
+        (own if is_value or is_own else others).append(word)
+    return others, own
+
+
+def guest_line(command: str, words: Sequence[str], syntax: Syntax) -> list[str]:
+    """Return a `qm` or `pct` line without abbreviations or implied units. Raises what `parse` does."""
+    values = {name: [value] if isinstance(value, str) else value for name, value in parse(words, syntax).items()}
+    if command.endswith(" resize"):
+        values["size"] = [with_unit(values["size"][0])]
+    positional = [value for name in syntax.arguments for value in values.pop(name.removesuffix(REST), ())]
+    options = [f"--{name}={value}" for name, repeated in values.items() for value in repeated]
+    return [*command.split()[1:], *positional, *options]
 
 
 def released_arguments(program: str, words: Sequence[str], invalid: Collection[str]) -> list[str] | None:

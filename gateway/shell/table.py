@@ -17,7 +17,7 @@ _VMID = {"vmid": _ID}
 _VOLID = {"volume": text("Volume ID")}
 _VERBOSE = {"verbose": flag("Show details", optional=True)}
 _COMMAND = {"command": many(text(), "Program and arguments")}
-_KEEP_ENV = {"keep-env": flag("Must be 0", optional=True)}
+_KEEP_ENV = {"keep-env": flag("Pass on the environment. Default: 1 for root on the container's node", optional=True)}
 _TIMEOUT = {"timeout": integer("Seconds to wait", optional=True, minimum=0)}
 _LINKS = {f"link{number}": text("This node's address on the cluster link", optional=True) for number in range(8)}
 _MOVE = {"sid": text("HA resource ID"), "node": text("Target node")}
@@ -131,7 +131,7 @@ _PCT: Verbs = {
                    guest_steps.without_environment),
     "push": Native("ct push", "vmid file destination", "Copy a file into a container",
                    {**_VMID, "file": text(), "destination": text(),
-                    **dict.fromkeys(("perms", "user", "group"), text(optional=True))}),
+                    **dict.fromkeys(("perms", "user", "group"), text(optional=True))}, guest_steps.with_umask),
     "pull": Native("ct pull", "vmid path destination", "Copy a file out of a container",
                    {**_VMID, "path": text(), "destination": text()}),
     "mount": Native("ct mount", "vmid", "Lock a stopped container, and mount its volumes", _VMID),

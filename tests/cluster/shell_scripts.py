@@ -74,6 +74,13 @@ is "$(pct status "$id")" "status: running"
 echo key >keys
 pct push "$id" keys /keys
 is "$(APP=demo lxc-attach -n "$id" -- sh -c 'echo $APP $(cat /keys)')" "demo key"
+pct exec "$id" -- sh -c 'chown 33 /keys; chmod 600 /keys; ln -s keys /link; sleep 300 >/dev/null 2>&1 &'
+echo new >keys
+pct push "$id" keys /link
+(umask 077; pct push "$id" keys /fresh)
+is "$(APP=demo pct exec "$id" -- sh -c 'echo $APP $(cat /keys; stat -c %a:%u /keys /fresh)' <&-)" "demo new 600:33 600:0"
+has "$(script -qec "pct exec $id tty" /dev/null)" ^/dev/
+fails 2 pct exec 999 true
 has "$(pct exec "$id" ls -l /dev/net/tun)" '^c.* 10, +200 '
 pct set "$id" -description $'<div>\n  100% app\n</div>'
 is "$(pct config "$id" | grep -c '^lxc\.')" 7
@@ -146,10 +153,13 @@ has "$(pvesm prune-backups local --keep-last 1 --dry-run)" 'qemu/300 +keep$'
 fails 255 vzdump 999 --storage local
 pvesm free "$archive"
 qm migrate 301 n2
+fails 2 qm destroy 301
+kvorum cluster set qm-scope=cluster
 is "$(qm status 301)" "status: stopped"
 has "$(pvesh get /cluster/resources --type vm --output-format json)" '"vmid":301'
 has "$(pvesh create /nodes/localhost/qemu/300/snapshot --snapname one --output-format json)" '^"UPID:n1:.*"$'
 qm destroy 301 --purge
+kvorum cluster set qm-scope=node
 qm destroy 300
 fails 2 qm status 300
 pct create 302 /var/lib/vz/template/cache/busybox.tar.gz --rootfs 0.05 --unprivileged

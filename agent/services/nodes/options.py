@@ -11,6 +11,7 @@ from agent.acme import plugins as acme_plugins
 from agent.acme.settings import account_path, read_acme_config
 from agent.context import AgentContext
 from agent.guests.inventory import GuestFile, Inventory, per_version
+from agent.health.shell_check import ShellCheck
 from agent.services.authored_store import AuthoredStore
 from agent.services.forwarding import Forwarding
 from agent.services.guest_messages import MAX_WARNINGS
@@ -29,6 +30,7 @@ from kvorum.v1 import options_pb2_grpc
 def register(registry: Registry) -> None:
     service = OptionsService(registry.context, registry.guests.host.inventory)
     options_pb2_grpc.add_OptionsServiceServicer_to_server(service, registry.server)
+    registry.health.cluster_checks.append(ShellCheck(registry.context.store))
 
 
 @per_version

@@ -5,6 +5,7 @@ Files are copied by programs in the container, so a path or symlink there can ne
 
 import io
 import os
+import re
 import secrets
 import shutil
 import sys
@@ -47,6 +48,15 @@ def _check(
         raise CommandFailed(f"container {vmid}: {errors.getvalue()[:500].decode(errors='replace').strip()}")
 
 
+def _ask(session: Session, vmid: int, *command: str) -> str:
+    """Return what a command prints about a file, or nothing if there is no such file."""
+    output = io.BytesIO()
+    errors = io.BytesIO()
+    if _run(session, vmid, command, (), output, errors) > 1:
+        raise CommandFailed(f"container {vmid}: {errors.getvalue()[:500].decode(errors='replace').strip()}")
+    return output.getvalue().decode(errors="replace").removesuffix("\n")
+
+
 @click.command("exec")
 @click.argument("vmid", type=int)
 @click.argument("command", nargs=-1, required=True)
@@ -60,29 +70,47 @@ def execute(session: Session, vmid: int, command: tuple[str, ...]) -> None:
     Example:
       kvorum ct exec 101 -- apt-get install -y nginx
     """
-    sys.exit(_run(session, vmid, command, _chunks(sys.stdin.buffer), sys.stdout.buffer, sys.stderr.buffer))
+    stdin = _chunks(sys.stdin.buffer) if sys.stdin else ()
+    sys.exit(_run(session, vmid, command, stdin, sys.stdout.buffer, sys.stderr.buffer))
 
 
 @click.command()
 @click.argument("vmid", type=int)
 @click.argument("source", type=click.File("rb"))
 @click.argument("destination")
-@click.option("--perms", default="0644", show_default=True, help="File mode.")
-@click.option("--user", default="0", help="Owner in the container. Default: root.")
-@click.option("--group", default="0", help="Group in the container. Default: root.")
+@click.option("--perms", default="", help="File mode. Default: that of the existing file, or else what --umask allows.")
+@click.option("--user", default="", help="Owner in the container. Default: that of the existing file, or else root.")
+@click.option("--group", default="", help="Group in the container. Default: that of the existing file, or else root.")
+@click.option("--umask", default="022", show_default=True, help="The permissions that a new file lacks.")
 @click.pass_obj
-def push(session: Session, vmid: int, source: IO[bytes], destination: str, perms: str, user: str, group: str) -> None:
+def push(
+    session: Session,
+    vmid: int,
+    source: IO[bytes],
+    destination: str,
+    perms: str,
+    user: str,
+    group: str,
+    umask: str = "022",
+) -> None:
     """Copy a local file into a running container. DESTINATION is replaced only when the copy is complete.
+
+    If DESTINATION is a symlink, its target in the container is replaced.
 
     \b
     Example:
       kvorum ct push 101 nginx.conf /etc/nginx/nginx.conf
     """
+    if not re.fullmatch(r"[0-7]{1,4}", umask):
+        raise click.BadParameter("use an octal number, such as 077", param_hint="--umask")
+    destination = _ask(session, vmid, "readlink", "-f", "--", destination) or destination
+    found = _ask(session, vmid, "stat", "-c", "%a %u %g", "--", destination)
+    old_perms, old_user, old_group = found.split() or (f"{0o666 & ~int(umask, 8):o}", "0", "0")
     partial = f"{destination}.{secrets.token_hex(4)}.part"
     try:
-        _check(session, vmid, "touch", "--", partial)
-        _check(session, vmid, "chown", "--", f"{user}:{group}", partial)
-        _check(session, vmid, "chmod", "--", perms, partial)
+        _check(session, vmid, "dd", "if=/dev/null", f"of={partial}")
+        _check(session, vmid, "chown", "--", f"{user or old_user}:{group or old_group}", partial)
+        _check(session, vmid, "chmod", "--", perms or old_perms, partial)
         _check(session, vmid, "dd", f"of={partial}", "bs=65536", stdin=_chunks(source))
         _check(session, vmid, "mv", "-T", "--", partial, destination)
     except (CommandFailed, KeyboardInterrupt):

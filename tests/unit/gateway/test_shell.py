@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from gateway.shell import engine, formats, layouts, native
+from gateway.shell import engine, formats, layouts, native, this_node
 from gateway.shell.api import operations
 from gateway.shell.parser import REST
 from gateway.shell.table import PROGRAMS
@@ -21,7 +21,7 @@ from kvorum.cli.session import Session
 from kvorum.cli.setup import aliases
 from kvorum.client.endpoint import Endpoint
 from kvorum.errors import NotFound, Refused
-from kvorum.v1 import cluster_pb2, guest_agent_pb2, guest_pb2, imports_pb2, task_pb2, vm_pb2
+from kvorum.v1 import cluster_pb2, guest_agent_pb2, guest_pb2, imports_pb2, options_pb2, task_pb2, vm_pb2
 
 from support.gateway_agent import TOKEN, UPID, FakeAgent
 
@@ -39,6 +39,7 @@ def delegated(monkeypatch):
     """The `kvorum` commands that were run."""
     lines = []
     monkeypatch.setattr(engine, "run_native", lambda arguments: lines.append(" ".join(arguments)))
+    monkeypatch.setattr(this_node, "require_here", lambda *_: None)
     return lines
 
 
@@ -84,6 +85,7 @@ def test_every_native_verb_gives_its_command_valid_arguments(name, monkeypatch):
             parsed.append(context.params)
 
     monkeypatch.setattr(engine, "run_native", parse_only)
+    monkeypatch.setattr(this_node, "require_here", lambda *_: None)
     samples = {"file": __file__, "iface": "serial1", "keep-env": "0", "full": "1"}
     arguments = verb.arguments.replace(REST, "").split()
     options = [f"--{key}={samples.get(key, '100')}" for key in verb.parameters if key not in arguments]
@@ -113,6 +115,8 @@ def test_the_manual_explains_every_missing_verb():
         ),
         # Lines that only Kvorum 0.2 accepts.
         ("qm start --no-wait 100 -o json", "vm start 100 --no-wait --output json"),
+        ("qm resize 100 scsi0 +1048576 --no-wait", "vm resize-disk 100 scsi0 +1024K --no-wait"),
+        ("qm set 100 --mem 32 --dry-run", "vm set 100 memory=32 --pve --dry-run"),
         ("qm stop 100 -o json", "vm stop 100 --output json"),
         ("qm destroy --purge 100", "vm delete 100 --yes --purge"),
         ("qm set 100 memory=512", "vm set 100 memory=512 --pve"),
@@ -217,7 +221,9 @@ async def test_a_guest_is_found_on_its_node_and_a_failed_task_exits_255(agent):
     ]
     found = await agent.run("qm start 100")
     assert agent.requests("StartGuest")[0].name == "nodes/n2/vms/100"
-    assert (found.exit_code, found.stdout) == (255, "go\n") and re.match("WARNING: w\n.*no memory", found.stderr)
+    assert (found.exit_code, found.stdout) == (255, "go\n") and re.match(
+        "warning: .* on node n2.*\nWARNING: w\n.*no memory", found.stderr
+    )
     agent.replies["GetGuest"] = NotFound("guest 100 does not exist")
     found = await agent.run("qm status 100")
     assert (found.exit_code, found.stderr) == (2, "Configuration file 'nodes/n1/qemu-server/100.conf' does not exist\n")
@@ -312,6 +318,7 @@ async def test_pvesh_prints_only_the_bare_task_id_into_a_pipe(agent):
 def test_bare_switches_and_repeated_path_values_are_accepted(line, values, monkeypatch):
     calls = []
     monkeypatch.setattr(engine, "_call", lambda _session, _verb, given: calls.append(given))
+    monkeypatch.setattr(this_node, "require_here", lambda *_: None)
     assert invoke(line).exit_code == 0
     assert values.items() <= calls[0].items()
 
@@ -326,3 +333,22 @@ def test_config_listings_hide_the_cloud_init_password():
     assert list(layouts.config({"cipassword": "s3cret", "name": "a"})) == ["cipassword: **********", "name: a"]
     rows = [{"key": "cipassword", "value": "s3cret", "pending": "other"}]
     assert list(layouts.pending(rows)) == ["cur cipassword: **********", "new cipassword: **********"]
+
+
+@pytest.mark.parametrize(
+    "line", ["qm destroy 200", "qm stop 200 --no-wait", "qm unlock 200", "qm clone 200 201", "pct exec 200 true"]
+)
+@pytest.mark.parametrize("scope", ["node", "cluster", ""])
+async def test_another_nodes_guest_is_left_alone_unless_the_cluster_keeps_the_wider_scope(
+    agent, line, scope, monkeypatch
+):
+    acted = []
+    monkeypatch.setattr(engine, "run_native", acted.append)
+    monkeypatch.setattr(engine, "_call", lambda *arguments: acted.append(arguments))
+    agent.replies["GetGuest"] = guest_pb2.GetGuestResponse(guest=guest_pb2.Guest(node="nodes/n2"))
+    settings = {"qm-scope": scope} if scope else {}
+    agent.replies["GetClusterOptions"] = options_pb2.GetClusterOptionsResponse(settings=settings)
+    found = await agent.run(line)
+    assert (found.exit_code, len(acted)) == ((2, 0) if scope == "node" else (0, 1))
+    assert found.stderr.startswith("Configuration file 'nodes/n1/" if scope == "node" else "warning: ")
+    assert "guest 200 is on node n2" in found.stderr
