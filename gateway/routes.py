@@ -8,6 +8,7 @@ import pkgutil
 from importlib import import_module
 
 from gateway.call import Call
+from gateway.local_node import with_local_node
 from gateway.operation import Operation, is_variable, variable
 from gateway.routing import Router
 from gateway.schema import Value, many, record, text
@@ -60,7 +61,8 @@ def _collect() -> tuple[Operation, ...]:
     rows = [row for row in rows if not (row.is_empty and (row.method, row.path) in implemented)]
     router = Router(rows)
     indexes = (_index(path, keys.get(path, "name"), router.children(path)) for path in _index_paths(rows))
-    return (*(with_task_wait(with_client_errors(with_unsupported_parameters(row))) for row in rows), *indexes)
+    rows = [with_task_wait(with_client_errors(with_unsupported_parameters(row))) for row in rows]
+    return (*map(with_local_node, rows), *indexes)
 
 
 def _index_paths(rows: list[Operation]) -> list[str]:

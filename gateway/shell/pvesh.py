@@ -1,7 +1,7 @@
 """`pvesh`, whose verbs depend on the API path that follows them."""
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from gateway.errors import ApiError
 from gateway.operation import is_variable, variable
@@ -40,7 +40,7 @@ def verb_for(name: str, path: str) -> Verb:
         # Kvorum 0.2 printed JSON, and scripts pipe that into jq.
         pipes_json=name != "ls",
         fixed=route.parameters,
-        run=(lambda api, verb, given: list(_children(api, verb, given, path))) if name == "ls" else _call,
+        run=(lambda api, verb, given: list(_children(api, verb, given, path))) if name == "ls" else None,
         options=repeated | {key: schema for key, schema in operation.parameters.items() if key == "wait"},
     )
 
@@ -51,10 +51,6 @@ def verbs_at(path: str) -> dict[str, Verb]:
     return {name: verb_for(name, path) for name in names or ["usage"]}
 
 
-def _call(api: "Api", verb: Verb, given: Parameters) -> Any:
-    return api.call(verb.route, given | {"node": api.node} if given.get("node") == "localhost" else given)
-
-
 def _children(api: "Api", verb: Verb, given: Parameters, path: str) -> Iterator[dict[str, str]]:
     """List the paths below `path`, each with the methods that it has."""
     api.output = {"noborder": True, "noheader": True, "sort-key": "name", **api.output}
@@ -62,7 +58,7 @@ def _children(api: "Api", verb: Verb, given: Parameters, path: str) -> Iterator[
     names = ROUTER.children(template)
     if key := next((variable(part)[0] for part in _parts_below(template) if is_variable(part)), None):
         keys = (key, {"volume": "volid"}.get(key, "name"), "id")
-        rows = _call(api, verb, given)
+        rows = api.call(verb.route, given)
         names = [str(next(row[one] for one in keys if one in row)) for row in rows if row.keys() & keys]
     for name in sorted(names):
         routes = {method: ROUTER.find(method, f"{path}/{name}") for method in METHODS.values()}

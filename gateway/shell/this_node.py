@@ -37,9 +37,7 @@ def require_here(session: Session, program: str, vmid: int) -> None:
         return
     where = f"guest {vmid} is on node {owner.removeprefix('nodes/')}"
     if is_wide:
-        click.echo(
-            f"warning: {where}; 'kvorum cluster set {SCOPE}=node' keeps {program} to this node", err=True
-        )
+        click.echo(f"warning: {where}; 'kvorum cluster set {SCOPE}=node' keeps {program} to this node", err=True)
     elif owner != node:
         absent.text += f"\n{where}: run {program} there, or use kvorum"
         raise absent

@@ -1,6 +1,7 @@
 """`/cluster/ha`: HA resources, rules and status."""
 
 import hashlib
+import time
 from collections.abc import Callable
 from typing import Any
 
@@ -135,7 +136,11 @@ async def current(call: Call) -> Value:
         rows.append({"id": "master", "type": "master", "node": manager, "status": f"{manager} (active)"})
     for node in status.nodes:
         name = name_of(node.name)
-        rows.append({"id": f"lrm:{name}", "type": "lrm", "node": name, "status": f"{name} ({node.mode or node.state})"})
+        # Monitors look for Proxmox VE's wording. A dead node's mode is the last that it reported.
+        is_silent = node.state in ("unknown", "fence")
+        last_seen = time.ctime(time.time() - node.lease_age_seconds)
+        state = f"old timestamp - dead?, {last_seen}" if is_silent else node.mode or node.state
+        rows.append({"id": f"lrm:{name}", "type": "lrm", "node": name, "status": f"{name} ({state})"})
     for one in status.resources:
         place = name_of(one.node)
         rows.append(

@@ -21,7 +21,7 @@ from kvorum.cli.session import Session
 from kvorum.cli.setup import aliases
 from kvorum.client.endpoint import Endpoint
 from kvorum.errors import NotFound, Refused
-from kvorum.v1 import cluster_pb2, guest_agent_pb2, guest_pb2, imports_pb2, options_pb2, task_pb2, vm_pb2
+from kvorum.v1 import cluster_pb2, guest_agent_pb2, guest_pb2, ha_pb2, imports_pb2, options_pb2, task_pb2, vm_pb2
 
 from support.gateway_agent import TOKEN, UPID, FakeAgent
 
@@ -352,3 +352,15 @@ async def test_another_nodes_guest_is_left_alone_unless_the_cluster_keeps_the_wi
     assert (found.exit_code, len(acted)) == ((2, 0) if scope == "node" else (0, 1))
     assert found.stderr.startswith("Configuration file 'nodes/n1/" if scope == "node" else "warning: ")
     assert "guest 200 is on node n2" in found.stderr
+
+
+async def test_localhost_is_the_node_that_receives_the_request(agent):
+    assert (await agent.run("pvesh get /nodes/localhost/tasks")).exit_code == 0
+    assert "n1" in str(agent.requests("ListTasks")) and "localhost" not in str(agent.requests("ListTasks"))
+
+
+async def test_a_dead_node_is_not_shown_as_active(agent):
+    nodes = [ha_pb2.HaNode(name=f"nodes/{state}", state=state, mode="active") for state in ("online", "unknown")]
+    agent.replies["GetHaStatus"] = ha_pb2.GetHaStatusResponse(nodes=nodes)
+    shown = (await agent.run("ha-manager status")).stdout
+    assert "lrm online (active)" in shown and "lrm unknown (old timestamp - dead?, " in shown
