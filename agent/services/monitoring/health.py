@@ -18,6 +18,7 @@ from agent.ha.status import HaSnapshot, HaSnapshotReader
 from agent.health import acknowledgements, cluster_checks, cluster_rules, node_checks
 from agent.health.acknowledgements import COMMENT_MAX, Acknowledgement
 from agent.health.model import Finding, Severity, sentence, title_of
+from agent.health.store_check import StoreCheck
 from agent.notifications.dispatcher import Dispatcher
 from agent.notifications.watching import NotificationWatcher
 from agent.services.authored_store import AuthoredStore, author
@@ -38,6 +39,7 @@ def register(registry: Registry) -> None:
     registry.guests.containers.exits.listeners.append(guest_check.on_container)
     monitor.node_checks += [
         guest_check,
+        StoreCheck(context),
         node_checks.StorageCheck(context, host),
         node_checks.NetworkCheck(context),
         node_checks.CertificateCheck(context),
