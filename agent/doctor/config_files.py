@@ -1,7 +1,7 @@
 """Validates the cluster's config files for `kvorum config check`. Add a row to CHECKERS for each new file."""
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from fnmatch import fnmatchcase
 
@@ -11,6 +11,7 @@ from agent.access.realms import config as realms
 from agent.firewall import compiler as firewall
 from agent.imports import image_index
 from agent.notifications import config as notifications
+from agent.references.index import DanglingReferences
 from agent.storage import config as storage
 from agent.store.reader import GuestStore
 from ha import configuration as ha
@@ -102,8 +103,11 @@ def check_file(content: bytes, path: str) -> list[Problem]:
     return sorted(set(checker(content, path)))
 
 
-async def check_store(store: GuestStore, path: str = "") -> dict[str, list[Problem]]:
-    """Check the config files at or below `path`. Raises NotFound if a given path has none."""
+async def check_store(store: GuestStore, path: str = "", members: Collection[str] = ()) -> dict[str, list[Problem]]:
+    """Check the config files at or below `path`. Raises NotFound if a given path has none.
+
+    With the names of the `members`, references to objects that do not exist are reported too.
+    """
     found, entries = {}, await store.list("", recursive=True)
     rules: dict[str, bytes] = {}
     for entry in entries:
@@ -127,6 +131,13 @@ async def check_store(store: GuestStore, path: str = "") -> dict[str, list[Probl
         for problem in await asyncio.to_thread(firewall.check_references, rules):
             if problem.path in found:
                 found[problem.path] = sorted({*found[problem.path], problem})
+    if members:
+        # A line that has a problem already needs no second message about the same name.
+        known = {(one.path, one.line): one.cause for problems in found.values() for one in problems}
+        for one in await DanglingReferences(store).find(members):
+            is_selected = not path or f"{one.path}/".startswith(f"{path}/")
+            if is_selected and one.name not in known.get((one.path, one.line), ""):
+                found.setdefault(one.path, []).append(one.problem())
     return found
 
 

@@ -1,9 +1,12 @@
 """Deletion of a local guest, including its volumes, config, HA resource and runtime files."""
 
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 
+from agent.references.index import used_by
+from agent.references.model import Kind, summary
 from agent.store.ha_resources import change, removed
-from agent.tasks import TaskHandle
+from agent.tasks import TaskHandle, notice
 from agent.tasks.queue import TASK_QUEUE_TIMEOUT_S
 from kvorum.config.options import is_enabled
 from kvorum.errors import KvorumError, NotFound, Refused
@@ -51,10 +54,20 @@ async def delete_guest(
         # Delete the config last, so that after a crash the guest is still listed and deletion can be retried.
         await context.store.delete(file.path, expected_version=file.version, reason="delete guest")
         handle.log(f"removed {file.path}")
+        await report_references(context, handle, vmid)
         try:
             await context.drivers[file.kind].forget(vmid)
         except KvorumError as error:
             handle.log(f"cannot remove the runtime files of guest {vmid}: {error.message}")
+
+
+async def report_references(context: OperationContext, handle: TaskHandle, vmid: Vmid) -> None:
+    """Name the entries that still refer to a deleted guest. A warning would make clients report a failure."""
+    with suppress(KvorumError):
+        if left := await used_by(context.store, Kind.guest, str(vmid)):
+            notice(
+                f"guest {vmid} is still named by {summary(left)}, which will apply to a new guest with this ID", handle
+            )
 
 
 async def check_deletable(context: OperationContext, file: GuestFile, *, purge: bool) -> None:

@@ -8,7 +8,7 @@ from kvorum.config.properties import parse_bool
 from kvorum.errors import Refused
 
 from .context import OperationContext
-from .delete import DeletionHook
+from .delete import DeletionHook, report_references
 from .disk_config import owned_volumes
 from .inventory import GuestFile
 
@@ -33,5 +33,6 @@ async def delete_orphan(
     for hook in hooks:
         await hook(context, handle, file)
     await change(context.store, removed(file.sid, missing_ok=True), reason=f"delete guest {file.vmid}")
+    await report_references(context, handle, file.vmid)
     for volid in volumes:
         handle.warn(f"keeping {volid}: the removed node {file.node} may still use it")

@@ -18,7 +18,7 @@ from kvorum.ids import Sid
 from .model import CLUSTER, Finding, Notify, Severity, fault_of, guest_label, sentence
 
 # Health is visible with Sys.Audit, which does not allow reading these files.
-_RESTRICTED = ("priv/", "user.cfg", "domains.cfg", "notifications.cfg")
+RESTRICTED = ("priv/", "user.cfg", "domains.cfg", "notifications.cfg")
 
 
 def protected(view: View) -> list[Sid]:
@@ -97,7 +97,7 @@ def of_config_file(path: str, problems: Iterable[Problem]) -> Finding | None:
         return None
     place = f"line {errors[0].line} of {path}" if errors[0].line else f"file {path}"
     more = f" (one of {len(errors)} errors)" if len(errors) > 1 else ""
-    is_restricted = path.startswith(_RESTRICTED)
+    is_restricted = path.startswith(RESTRICTED)
     cause = sentence(f"{place} is invalid{more}" + ("" if is_restricted else f": {errors[0].cause}"))
     level, fault = len(errors), 0 if is_restricted else fault_of(*(one.cause for one in errors))
     if scope := Scope.of_path(path):

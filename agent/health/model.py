@@ -56,6 +56,7 @@ TITLES = {
     "guest-paused": "Guest paused",
     "guest-crashed": "Guest crashed",
     "config-error": "Configuration error",
+    "dangling-reference": "Reference to a missing object",
     "firewall-error": "Firewall rule error",
     "firewall-rolled-back": "Firewall change rolled back",
     "network-rolled-back": "Network change rolled back",

@@ -103,7 +103,7 @@ class HealthMonitor:
     async def run(self, notify: Callable[[Notification], Awaitable[None]]) -> None:
         while True:
             if (identity := self._context.identity()) is not None:
-                self._begin(await asyncio.to_thread(self._load, identity.uid))
+                self._begin(await asyncio.to_thread(self._load, identity.uid, identity.name))
                 try:
                     await self._run_as(identity.uid, identity.name, notify)
                 except Exception:
@@ -341,10 +341,12 @@ class HealthMonitor:
             except OSError as error:
                 log.warning("cannot save the health state: %s", error)
 
-    def _load(self, uid: str) -> _Saved:
+    def _load(self, uid: str, name: str) -> _Saved:
         with suppress(OSError, msgspec.DecodeError, UnicodeDecodeError):
             if (saved := msgspec.json.decode(self._path.read_bytes(), type=_Saved)).uid == uid:
-                return saved
+                # After a rename, the checks report their problems again under the new name.
+                is_renamed = any(one.node not in ("", name) for one in saved.own)
+                return replace(saved, own=Report()) if is_renamed else saved
         return _Saved(uid=uid)
 
     # Inputs

@@ -1,25 +1,58 @@
 """Changes a node's name. Certificates identify nodes by UUID, so it needs no new one.
 
-It is a single change to the replicated state. When the node's replica applies it, possibly after an outage, clusterfs
-rewrites the identity file, which the agent (`address.follow`) and HA then reload.
+When the node's replica applies the change, possibly after an outage, clusterfs rewrites the identity file, which the
+agent (`address.follow`) and HA then reload. `agent.references.renaming` rewrites the files that name the node.
 """
 
+import asyncio
 import logging
+from collections.abc import Mapping
+from contextlib import suppress
 
+from agent.access.store_files import StoreFiles
+from agent.references import renaming
+from agent.store.cluster_lock import cluster_lock
+from agent.store.connection import LocalClusterfs
 from ha.status import MANAGER_STATUS, parse_manager_status
-from kvorum.errors import AlreadyExists, ConfigError, KvorumError, Refused
+from kvorum.errors import AlreadyExists, ConfigError, InvalidInput, KvorumError, NotFound, QuotaExceeded, Refused
 from kvorum.ids import parse_node_name
-from kvorum.v1 import replica_pb2
+from kvorum.v1 import replica_pb2, store_pb2
 
-from . import storages
 from .core import MembershipContext
 from .view import require_member, require_quorum
 
 log = logging.getLogger(__name__)
 
+_LOCK = "node-rename"
+_RECOVERY_S = 20.0
+
+
+class _Store(StoreFiles):
+    """Adds the writes that a rename needs."""
+
+    def __init__(self, clusterfs: LocalClusterfs, author: str) -> None:
+        super().__init__(clusterfs)
+        self.author = author
+
+    async def write_all(self, files: Mapping[str, tuple[bytes, int]], *, reason: str = "") -> int:
+        request = store_pb2.WriteEntriesRequest(reason=reason)
+        for path, (content, version) in files.items():
+            wanted = (
+                store_pb2.Precondition(expected_version=version) if version else store_pb2.Precondition(absent=True)
+            )
+            request.files.add(path=path, content=content, precondition=wanted)
+        return int((await self._clusterfs.ask(self._clusterfs.store.WriteEntries, request, author=self.author)).index)
+
+    async def move(self, path: str, new_path: str, *, reason: str = "") -> None:
+        request = store_pb2.MoveEntryRequest(path=path, new_path=new_path, reason=reason)
+        await self._clusterfs.ask(self._clusterfs.store.MoveEntry, request, author=self.author)
+
 
 async def rename_node(core: MembershipContext, *, name: str, new_name: str, author: str) -> None:
-    """Rename a node. Raises NotFound, AlreadyExists, NoQuorum, or Refused if HA state refers to the node."""
+    """Rename a node and all references to it.
+
+    Raises NotFound, AlreadyExists, NoQuorum, or Refused if HA state refers to the node.
+    """
     core.require_identity()
     new_name = parse_node_name(new_name, field="new_name")
     view = await core.membership.refresh()
@@ -40,17 +73,52 @@ async def rename_node(core: MembershipContext, *, name: str, new_name: str, auth
             "would treat the node as removed",
             remedy="migrate the guests or remove them from HA, and disable maintenance on the node, then rename it",
         )
-    request = replica_pb2.RenameMemberRequest(uid=member.uid, name=new_name)
-    await core.clusterfs.ask(core.clusterfs.replica.RenameMember, request, author=author)
-    await core.membership.refresh()
+    if new_name == member.name:
+        return
+    store = _Store(core.clusterfs, author)
+    async with cluster_lock(core.paths.clusterfs_socket, _LOCK):
+        await _settle(core, store)
+        # Another rename may have come first.
+        member = require_member(await core.membership.refresh(), name)
+        await renaming.begin(store, renaming.Rename(uid=member.uid, old=member.name, new=new_name))
+        try:
+            await _rename_member(core, member.uid, new_name, author)
+        except (AlreadyExists, InvalidInput, NotFound, Refused):
+            await _settle(core, store)
+            raise
+        await _settle(core, store)
     log.info("node %s (%s): renamed to %s by %s", member.name, member.uid, new_name, author)
+
+
+async def finish_interrupted(core: MembershipContext) -> None:
+    """Complete or undo any rename whose node has failed or lost quorum part-way, until cancelled."""
+    store = _Store(core.clusterfs, "agent")
+    while True:
+        await asyncio.sleep(_RECOVERY_S)
+        with suppress(KvorumError):
+            if core.identity is not None and await renaming.pending(store):
+                async with cluster_lock(core.paths.clusterfs_socket, _LOCK):
+                    await _settle(core, store)
+
+
+async def _settle(core: MembershipContext, store: _Store) -> None:
+    """Make the files agree with the member's name, if a rename is recorded. The caller holds the lock."""
+    if (rename := await renaming.pending(store, linearizable=True)) is None:
+        return
+    is_renamed = (await core.membership.refresh()).names.get(rename.uid) == rename.new
     try:
-        await storages.follow_rename(core, member.name, new_name, author=author)
-    except KvorumError as error:
-        raise Refused(
-            f"the node is now {new_name}, but storage.cfg still says {member.name}: {error.message}",
-            remedy="correct the nodes of its storages with 'kvorum storage set'",
-        ) from error
+        await renaming.finish(store, rename, is_renamed=is_renamed)
+    except QuotaExceeded:
+        # A longer name does not fit into one of the files.
+        if is_renamed:
+            await _rename_member(core, rename.uid, rename.old, store.author)
+            await renaming.finish(store, rename, is_renamed=False)
+        raise
+
+
+async def _rename_member(core: MembershipContext, uid: str, name: str, author: str) -> None:
+    request = replica_pb2.RenameMemberRequest(uid=uid, name=name)
+    await core.clusterfs.ask(core.clusterfs.replica.RenameMember, request, author=author)
 
 
 def ha_references(node: str, content: bytes) -> set[str]:

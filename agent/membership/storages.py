@@ -1,4 +1,4 @@
-"""Keeps storage.cfg in step with the nodes: adds the storages that a new node brings, and follows a rename.
+"""Adds the storages that a new node brings to storage.cfg.
 
 A node declares its storages in a local file in the format of storage.cfg. The installer image writes one for `local-lvm`.
 """
@@ -37,14 +37,6 @@ def with_local(config: SectionConfig, declared: Section, node: str) -> SectionCo
     raise AlreadyExists(f"storages '{declared.id}' and '{declared.id}-{node}' exist with other settings")
 
 
-def with_renamed(config: SectionConfig, old: str, new: str) -> SectionConfig:
-    for section in config:
-        if old in (nodes := section.get_list("nodes")):
-            renamed = dict.fromkeys(new if node == old else node for node in nodes)
-            config = config.with_section(section.set("nodes", ",".join(renamed)))
-    return config
-
-
 async def add_local(core: MembershipContext) -> None:
     """Add this node's declared storages. A failure is only logged, because the node is already a member."""
     path, identity = core.paths.local_storage, core.require_identity()
@@ -60,10 +52,6 @@ async def add_local(core: MembershipContext) -> None:
         await _change(core, edit, reason=f"storage: add the storages of node {identity.name}", author=ROOT_USER)
     except (KvorumError, OSError) as error:
         log.error("cannot add the storages in %s: %s; add them with 'kvorum storage add'", path, error)
-
-
-async def follow_rename(core: MembershipContext, old: str, new: str, *, author: str) -> None:
-    await _change(core, lambda config: with_renamed(config, old, new), reason=f"rename node {old}", author=author)
 
 
 async def _change(

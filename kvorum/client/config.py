@@ -4,7 +4,9 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from kvorum.v1 import config_pb2 as pb
+from kvorum.v1 import reference_pb2
 from kvorum.v1.config_pb2_grpc import ConfigServiceStub
+from kvorum.v1.reference_pb2_grpc import ReferenceServiceStub
 
 if TYPE_CHECKING:
     from kvorum.client.connection import Connection
@@ -17,6 +19,7 @@ class ConfigApi:
     def __init__(self, connection: "Connection") -> None:
         self._call = connection.call
         self._stub = ConfigServiceStub(connection.channel)
+        self._references = ReferenceServiceStub(connection.channel)
 
     def apply(
         self, changes: Iterable[pb.ConfigChange], *, dry_run: bool = False, reason: str = ""
@@ -29,3 +32,8 @@ class ConfigApi:
         """Validate the config files at or below `path`, or `content` as if it were stored there."""
         request = pb.ListConfigProblemsRequest(path=path, content=content)
         return self._call(self._stub.ListConfigProblems, request)
+
+    def used_by(self, kind: str, name: str | int) -> reference_pb2.ListReferencesResponse:
+        """List the config entries that refer to an object, such as `used_by("storage", "nas")`."""
+        request = reference_pb2.ListReferencesRequest(kind=kind, id=str(name))
+        return self._call(self._references.ListReferences, request)

@@ -36,7 +36,7 @@ OPTIONS = by_key((
     Option("resolvers", "string", "DNS servers for finding the zone, if the node's own give private answers.",
            label="Resolvers", separator=",", pattern=r"[A-Za-z0-9\[][A-Za-z0-9.:\[\]-]{0,260}", hint="HOST or HOST:PORT"),
     Option("nodes", "string", "Nodes that may use the plugin. Default: all.", label="Nodes", separator=",",
-           pattern=r"[A-Za-z0-9][A-Za-z0-9-]{0,62}", hint="node names"),
+           pattern=r"[A-Za-z0-9][A-Za-z0-9-]{0,62}", hint="node names", refers_to="node"),
     Option("disable", "boolean", "Order no certificates with this plugin.", label="Disabled", default="0"),
 ))
 # fmt: on

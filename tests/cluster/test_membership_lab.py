@@ -60,7 +60,11 @@ def test_lifecycle_of_two_nodes_and_witness(lab: Lab) -> None:
     assert witness.run(["ls", "/etc/kvorum"]).stdout == ""
     # The node adopts a new name and address automatically.
     one.run(["tee", "-a", "/etc/kvorum/storage.cfg"], stdin="\ndir: own\n\tpath /srv/own\n\tnodes n2\n")
+    one.run(["tee", "-a", "/etc/kvorum/user.cfg"], stdin="acl:1:/nodes/n2:root@pam:NoAccess:\n")
     kvorum(one, "node", "rename", "n2", "rack2")
+    users = json.loads(kvorum(one, "config", "used-by", "node", "rack2", "-o", "json"))["references"]
+    assert [entry["holder"] for entry in users] == ["storage own", "permission of root@pam on /nodes/rack2"]
+    assert "warnings: 0" in kvorum(one, "config", "check")
     assert "\tnodes rack2\n" in one.run(["cat", "/etc/kvorum/storage.cfg"]).stdout
     eventually(lambda: two.run(["readlink", "/etc/kvorum/local"]).stdout.strip() == "nodes/rack2", "the link follows")
     eventually(lambda: nodes(two)["rack2"][1] == "NODE_STATE_ONLINE", "the agent follows")

@@ -10,6 +10,7 @@ from agent.host.commands import run
 from agent.hypervisors.capabilities import Nic
 from agent.network import links, ports
 from agent.network.host_files import HostFiles
+from agent.references.renaming import read_as
 from agent.store.edit import FileStore
 from kvorum.config.sdn import Objects
 from kvorum.errors import KvorumError, Refused
@@ -98,8 +99,11 @@ class Controller:
     async def sync(self) -> None:
         """Build the applied configuration. A vnet's failure goes to `errors` and does not affect the others."""
         async with self._lock:
+            node = self._context.require_identity()
             objects = await store.running(self._store)
-            self.vnets = plan.vnets(objects, self._context.require_identity().name)
+            if not node.witness and any("nodes" in settings for settings in objects.values()):
+                objects = await read_as(self._store, node.name, lambda: store.running(self._store))
+            self.vnets = plan.vnets(objects, node.name)
             if self.vnets or self._directory.exists():
                 self._host.require_host()
                 self._directory.mkdir(parents=True, exist_ok=True)

@@ -62,7 +62,8 @@ class ConfigService(config_pb2_grpc.ConfigServiceServicer):
         if request.HasField("content"):
             files = {path: await asyncio.to_thread(config_files.check_file, request.content, path)}
         else:
-            files = await config_files.check_store(self._store, path)
+            members = [one.name for one in (await self._context.store.status()).members]
+            files = await config_files.check_store(self._store, path, members)
         problems = sorted((one for found in files.values() for one in found), key=lambda one: (one.is_warning, one))
         response = pb.ListConfigProblemsResponse(files=len(files), omitted=max(0, len(problems) - PROBLEMS_MAX))
         for one in problems[:PROBLEMS_MAX]:

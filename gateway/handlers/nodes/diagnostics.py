@@ -4,6 +4,9 @@ from gateway.rpc_operation import rpc_operation
 from gateway.schema import flag, integer, many, record, text
 
 _PROBLEM = record({"path": text(), "line": integer("0 for the whole file"), "cause": text(), "warning": flag()})
+_REFERENCE = record(
+    {"holder": text("The entry, such as 'backup job daily'"), "key": text(), "path": text(), "line": integer()}
+)
 
 OPERATIONS = (
     rpc_operation(
@@ -24,5 +27,16 @@ OPERATIONS = (
         result=record(
             {"files": integer(), "problems": many(_PROBLEM), "omitted": integer("Problems beyond the limit")}
         ),
+    ),
+    rpc_operation(
+        "GET",
+        "/cluster/used-by",
+        "ReferenceService/ListReferences",
+        "List the config entries that refer to an object",
+        parameters={
+            "kind": text("Such as node, storage, volume, guest, pool, user, group, realm or bridge", max_length=64),
+            "id": text("The object's name or ID", max_length=512),
+        },
+        result=record({"references": many(_REFERENCE), "omitted": integer("References beyond the limit")}),
     ),
 )

@@ -4,6 +4,7 @@ import rich_click as click
 
 from kvorum.cli import live_names
 from kvorum.cli._printing import print_result
+from kvorum.cli._references import naming_users
 from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.output import output_option
 from kvorum.cli.session import Session, dry_run_option
@@ -83,5 +84,6 @@ def delete(session: Session, name: str) -> None:
     Example:
       kvorum group delete ops
     """
-    session.client.access.delete_group(name)
+    with naming_users(session, "group", name):
+        session.client.access.delete_group(name)
     click.echo(f"deleted group {name}")

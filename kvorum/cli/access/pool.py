@@ -1,16 +1,19 @@
 """`kvorum pool`: manage resource pools."""
 
 from collections.abc import Sequence
+from contextlib import suppress
 
 import rich_click as click
 
 from kvorum.cli import live_names
 from kvorum.cli._printing import print_result
+from kvorum.cli._references import naming_users
 from kvorum.cli.access.user import split
 from kvorum.cli.arguments import parse_settings
 from kvorum.cli.output import output_option
 from kvorum.cli.session import Session, dry_run_option
 from kvorum.config.quotas import RESOURCES
+from kvorum.errors import KvorumError, NotFound
 
 
 @click.group()
@@ -147,6 +150,14 @@ def add(session: Session, name: str, vmids: Sequence[int], storage: str, move: b
       kvorum pool add web 100 101
     """
     session.client.access.update_pool(name, vmids=vmids, storages=split(storage), allow_move=move)
+    for vmid in vmids:
+        with suppress(KvorumError):
+            try:
+                session.client.guests.get(vmid)
+            except NotFound:
+                click.echo(
+                    f"warning: there is no guest {vmid}; the next guest with this ID will be in the pool", err=True
+                )
     click.echo(f"updated pool {name}")
 
 
@@ -178,5 +189,6 @@ def delete(session: Session, name: str) -> None:
     Example:
       kvorum pool delete web
     """
-    session.client.access.delete_pool(name)
+    with naming_users(session, "pool", name):
+        session.client.access.delete_pool(name)
     click.echo(f"deleted pool {name}")

@@ -6,6 +6,7 @@ import rich_click as click
 
 from kvorum.cli import live_names
 from kvorum.cli._printing import print_result
+from kvorum.cli._references import naming_users
 from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.access.realm_job import job
 from kvorum.cli.access.user import read_password
@@ -138,7 +139,8 @@ def remove(session: Session, name: str) -> None:
     Example:
       kvorum realm remove corp
     """
-    session.client.realms.delete(name)
+    with naming_users(session, "realm", name):
+        session.client.realms.delete(name)
     click.echo(f"removed realm {name}")
 
 

@@ -11,6 +11,7 @@ import rich_click as click
 
 from kvorum.cli import live_names
 from kvorum.cli._printing import print_result
+from kvorum.cli._references import naming_users
 from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.output import output_option
 from kvorum.cli.session import Session, dry_run_option
@@ -174,7 +175,8 @@ def delete(session: Session, name: str) -> None:
     Example:
       kvorum user delete alice@pve
     """
-    session.client.access.delete_user(name)
+    with naming_users(session, "user", name):
+        session.client.access.delete_user(name)
     click.echo(f"deleted user {name}")
 
 

@@ -26,7 +26,8 @@ def config() -> None:
 def check(session: Session, path: str, file: BinaryIO | None, strict: bool, output: str) -> None:
     """Report mistakes in all config files, or in those at or below PATH.
 
-    An error disables its entry; a warning marks a setting that has no effect. Exits with 2 if there are errors.
+    An error disables its entry; a warning marks a setting that has no effect, or names something that does not exist.
+    Exits with 2 if there are errors.
 
     \b
     Examples:
@@ -45,3 +46,24 @@ def check(session: Session, path: str, file: BinaryIO | None, strict: bool, outp
     print_result(output, result, lines=lines)
     if errors or (strict and warnings):
         raise Exit(2)
+
+
+@config.command("used-by")
+@click.argument("kind")
+@click.argument("name")
+@output_option
+@click.pass_obj
+def used_by(session: Session, kind: str, name: str, output: str) -> None:
+    """List the config entries that refer to an object.
+
+    KIND is node, storage, volume, guest, pool, user, group, realm, bridge (also for a vnet), pci-mapping, usb-mapping,
+    notification-target, ha-group or acme-plugin.
+
+    \b
+    Example:
+      kvorum config used-by storage nas
+    """
+    result = session.client.config.used_by(kind, name)
+    rows = ({"entry": one.holder, "key": one.key, "file": f"{one.path}:{one.line}"} for one in result.references)
+    notes = [f"not shown: {result.omitted}"] if result.omitted else []
+    print_result(output, result, rows=rows, columns=("entry", "key", "file"), notes=notes)

@@ -3,6 +3,7 @@
 import rich_click as click
 
 from kvorum.cli._printing import print_result
+from kvorum.cli._references import naming_users
 from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.output import output_option
 from kvorum.cli.session import Session
@@ -87,4 +88,5 @@ def delete(session: Session, kind: str, name: str) -> None:
     Example:
       kvorum mapping delete pci gpu
     """
-    session.client.devices.delete_mapping(kind, name)
+    with naming_users(session, f"{kind}-mapping", name):
+        session.client.devices.delete_mapping(kind, name)

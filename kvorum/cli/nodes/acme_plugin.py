@@ -5,6 +5,7 @@ from typing import IO
 import rich_click as click
 
 from kvorum.cli._printing import print_result
+from kvorum.cli._references import naming_users
 from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.arguments import parse_settings
 from kvorum.cli.output import output_option
@@ -99,7 +100,8 @@ def delete(session: Session, name: str) -> None:
     Example:
       kvorum certificate plugin delete office
     """
-    session.client.acme.delete_plugin(name)
+    with naming_users(session, "acme-plugin", name):
+        session.client.acme.delete_plugin(name)
 
 
 def _parse(settings: tuple[str, ...]) -> dict[str, str]:

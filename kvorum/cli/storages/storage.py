@@ -6,6 +6,7 @@ import rich_click as click
 
 from kvorum.cli import live_names
 from kvorum.cli._printing import print_result
+from kvorum.cli._references import naming_users
 from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.arguments import parse_settings
 from kvorum.cli.output import output_option, short
@@ -193,7 +194,8 @@ def remove(session: Session, name: str, force: bool) -> None:
     Example:
       kvorum storage remove fast
     """
-    session.client.storages.remove(name, force=force)
+    with naming_users(session, "storage", name):
+        session.client.storages.remove(name, force=force)
     click.echo(f"removed storage {name}; its data was not deleted")
 
 

@@ -15,7 +15,8 @@ MAX_MEMORY_MIB = 16 * 1024 * 1024
 
 # fmt: off
 NIC = (
-    Option("bridge", "string", "Bridge to connect to.", pattern=r"[A-Za-z0-9_.:-]{1,15}", hint="a name such as vmbr0"),
+    Option("bridge", "string", "Bridge to connect to.", pattern=r"[A-Za-z0-9_.:-]{1,15}", hint="a name such as vmbr0",
+           refers_to="bridge"),
     Option("firewall", "boolean", "Filter the interface's traffic.", default="0"),
     Option("link_down", "boolean", "Disconnect the interface.", default="0"),
     Option("mtu", "integer", "MTU in the guest. The default and the maximum is the bridge's.", minimum=0, maximum=65535),
@@ -30,7 +31,8 @@ VOLUME = (
     Option("backup", "boolean", "Include the volume in backups."),
     Option("replicate", "boolean", "Include the volume in replication.", default="1"),
     Option("ro", "boolean", "Attach read-only.", default="0"),
-    Option("shared", "boolean", "The host path holds the same data on every node.", default="0"),
+    Option("shared", "boolean", "Other guests may write to this raw volume too, or the host path is the same on every node.",
+           default="0"),
 )
 BWLIMIT = Option("bwlimit", "properties", "Bandwidth limits for copying guest data, in KiB/s.", label="Bandwidth limits",
                  default_key="default", properties=tuple(
@@ -61,7 +63,7 @@ COMMON = (
     Option("template", "boolean", "The guest can be cloned but not started.", default="0", privilege=GENERAL,
            change="immediate"),
     Option("hookscript", "string", "Executable snippet that runs before and after each start and stop.",
-           pattern=r"[^:/]+:snippets/[^/]+", hint="STORAGE:snippets/NAME", change="immediate"),
+           pattern=r"[^:/]+:snippets/[^/]+", hint="STORAGE:snippets/NAME", change="immediate", refers_to="volume"),
     Option("autosnapshot", "properties", "Take snapshots on a schedule.", privilege="VM.Snapshot", change="immediate",
            properties=(
         *(Option(period, "integer", f"Number of {period} snapshots to keep.", default="0", minimum=0, maximum=100)
@@ -69,7 +71,7 @@ COMMON = (
         Option("vmstate", "boolean", "Include the RAM of a running VM.", default="0"),
     )),
     Option("unused", "string", "A detached volume. Deleting the entry erases it.", count=256, privilege=DISK,
-           change="immediate"),
+           change="immediate", refers_to="volume"),
     *(Option(name, "string", "", internal=True) for name in ("lock", "digest", "parent", "snaptime", "snapstate", "migration")),
 )
 # fmt: on

@@ -8,7 +8,7 @@ from .model import CPU, DISK, GENERAL, HARDWARE, IGNORED, MEMORY, NETWORK, REFUS
 
 # fmt: off
 _MOUNT = (
-    Option("volume", "string", "A volume, STORAGE:GIB for a new one, or a host path."),
+    Option("volume", "string", "A volume, STORAGE:GIB for a new one, or a host path.", refers_to="volume"),
     *VOLUME,
     Option("mountoptions", "string", "Mount options, separated by semicolons.",
            pattern=formats.list_of("|".join(formats.MOUNT_OPTIONS)), hint=", ".join(formats.MOUNT_OPTIONS)),

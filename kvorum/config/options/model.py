@@ -70,6 +70,8 @@ class Option:
     label: str = ""
     # Forms hide the option until the user asks for advanced settings.
     advanced: bool = False
+    # The kind of cluster object that the value names, such as `node`. Renames, removals and checks follow from it.
+    refers_to: str | None = None
 
     @property
     def generic_key(self) -> str:

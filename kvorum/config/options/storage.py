@@ -136,7 +136,7 @@ _DISKS = (Content.images, Content.rootdir)
 _CONTENT = Option("content", "string", "What the storage may hold.", label="Content", separator=",", tolerant=True)
 _COMMON = (
     Option("nodes", "string", "Nodes that can use the storage. Default: all.", label="Nodes", separator=",",
-           check=lambda text: [parse_node_name(name) for name in split_list(text)], tolerant=True),
+           check=lambda text: [parse_node_name(name) for name in split_list(text)], tolerant=True, refers_to="node"),
     _flag("disable", "Disabled", "Keep the definition, but do not use the storage.", advanced=False),
     replace(BWLIMIT, description="Limits for copying volumes in KiB/s, such as default=102400,move=51200.", advanced=True),
 )
@@ -217,7 +217,8 @@ STORAGE_SCHEMAS: Mapping[str, StorageSchema] = {
     )),
     "lvm": StorageSchema("LVM", _DISKS, (
         _GROUP, _SHARED, _MMP, _CHAINS,
-        Option("base", "string", "iSCSI volume that holds the group.", label="Base volume", fixed=True, advanced=True),
+        Option("base", "string", "iSCSI volume that holds the group.", label="Base volume", fixed=True, advanced=True,
+               refers_to="volume"),
         _flag("saferemove", "Wipe removed volumes", "Overwrite a volume with zeros when it is deleted."),
         _flag("tagged_only", "Tagged volumes only", "List only volumes that have a pve-vm-ID tag."),
         *(Option(name, "string", "Pace of wiping.", support=IGNORED, reason="wiping is not throttled")

@@ -16,7 +16,7 @@ NIC_MODELS = (
 _DIRECTIONS = {"": "Total", "_rd": "Read", "_wr": "Write"}
 
 # fmt: off
-_VOLUME = (Option("file", "string", "A volume, STORAGE:GIB for a new one, a host path, or none."), *VOLUME)
+_VOLUME = (Option("file", "string", "A volume, STORAGE:GIB for a new one, a host path, or none.", refers_to="volume"), *VOLUME)
 _DRIVE = (
     *_VOLUME,
     Option("media", "string", "Drive type.", default="disk", choices=("disk", "cdrom")),
@@ -66,7 +66,7 @@ _STORAGE = (
                hint="order=DEVICE;DEVICE, such as order=scsi0;ide2, or letters such as cdn", tolerant=True),
     )),
     Option("bootdisk", "string", "The disk for a legacy boot order.", privilege=DISK),
-    Option("vmstatestorage", "string", "Storage for saved RAM.", privilege=DISK, change="immediate"),
+    Option("vmstatestorage", "string", "Storage for saved RAM.", privilege=DISK, change="immediate", refers_to="storage"),
     Option("virtiofs", "string", "A shared host directory.", count=10, privilege=DISK, support=IGNORED),
 )
 _COMPUTE = (
@@ -148,7 +148,8 @@ _DEVICES = (
     Option("hostpci", "properties", "A host PCI device.", count=16, privilege=HARDWARE, default_key="host", properties=(
         Option("host", "string", "Addresses; 01:00 means all functions.", pattern=mappings.PCI_PATH,
                hint="a PCI address such as 0000:01:00.0"),
-        Option("mapping", "string", "A cluster-wide mapping.", pattern=mappings.NAME, hint="a mapping name"),
+        Option("mapping", "string", "A cluster-wide mapping.", pattern=mappings.NAME, hint="a mapping name",
+               refers_to="pci-mapping"),
         Option("pcie", "boolean", "Use a PCI Express port; needs q35.", default="0"),
         Option("rombar", "boolean", "Expose the device's ROM.", default="1"),
         Option("romfile", "string", "A ROM file in /usr/share/kvm."),
@@ -162,7 +163,8 @@ _DEVICES = (
            properties=(
         Option("host", "string", "Device ID, port, or spice for redirection from the viewer.",
                pattern=f"spice|{mappings.DEVICE_ID}|{mappings.USB_PATH}", hint="VENDOR:PRODUCT, BUS-PORT or spice"),
-        Option("mapping", "string", "A cluster-wide mapping.", pattern=mappings.NAME, hint="a mapping name"),
+        Option("mapping", "string", "A cluster-wide mapping.", pattern=mappings.NAME, hint="a mapping name",
+               refers_to="usb-mapping"),
         Option("usb3", "boolean", "Not needed: all ports support USB 3."),
     )),
     Option("rng0", "properties", "Random number generator.", privilege=HARDWARE, default_key="source", properties=(
@@ -202,7 +204,7 @@ _CLOUD_INIT = (
            privilege=CLOUDINIT, change="immediate"),
     Option("ciupgrade", "boolean", "Upgrade packages at first boot.", default="1", privilege=CLOUDINIT, change="immediate"),
     Option("cicustom", "string", "Snippets that replace the generated data.", check=cloudinit.snippets, privilege=CLOUDINIT,
-           change="immediate"),
+           change="immediate", refers_to="volume"),
     Option("sshkeys", "string", "URL-encoded public SSH keys.", check=cloudinit.ssh_keys,
            privilege=CLOUDINIT, change="immediate"),
     Option("ipconfig", "string", "Addresses of a NIC.", check=cloudinit.subnets,
@@ -233,7 +235,8 @@ _GENERAL = (
            change="immediate"),
     Option("migrate_speed", "integer", "Migration limit in MiB/s.", default="0", minimum=0, maximum=10**9,
            privilege=GENERAL, change="immediate"),
-    *(Option(name, "string", "", internal=True) for name in ("meta", "vmstate", "runningmachine", "runningcpu")),
+    Option("vmstate", "string", "", internal=True, refers_to="volume"),
+    *(Option(name, "string", "", internal=True) for name in ("meta", "runningmachine", "runningcpu")),
 )
 # fmt: on
 

@@ -4,6 +4,7 @@ import { type Action, Button } from "./Button";
 import { confirmAction, openForm } from "./FormDialog";
 import { type Field, updateParams, type Values } from "./fields";
 import { Table, type TableProps } from "./Table";
+import { withUsers } from "./UsedBy";
 
 interface CrudProps<T> extends Omit<TableProps<T>, "query" | "rowKey"> {
   /** The collection. Items are at `path/ID`. */
@@ -19,6 +20,8 @@ interface CrudProps<T> extends Omit<TableProps<T>, "query" | "rowKey"> {
   fields: Field[] | ((row?: T) => Field[]);
   /** Say what is lost when the item is removed. */
   removal: (row: T) => string;
+  /** The kind of object in `/cluster/used-by`, so that the Remove dialog names its users. */
+  referredAs?: string;
   /** The reason why the user cannot make changes, from `needs`. */
   disabled?: string;
   /** Return the reason why this row cannot be edited or removed. */
@@ -62,6 +65,9 @@ export function CrudTable<T extends object>(props: CrudProps<T>) {
       request: (values, initial) => put(itemPath(row), toUpdate(values, initial)),
     });
 
+  const removal = (row: T) =>
+    props.referredAs ? withUsers(props.removal(row), props.referredAs, String(row[idKey])) : props.removal(row);
+
   function actions(row: T): Action[] {
     const disabled = props.disabled || props.locked?.(row);
     return [
@@ -71,7 +77,7 @@ export function CrudTable<T extends object>(props: CrudProps<T>) {
         label: "Remove",
         disabled: props.cannotRemove ? props.cannotRemove(row) : disabled,
         danger: true,
-        run: () => confirmAction(`Remove ${noun} ${row[idKey]}`, props.removal(row), del(itemPath(row))),
+        run: () => confirmAction(`Remove ${noun} ${row[idKey]}`, removal(row), del(itemPath(row))),
       },
     ];
   }

@@ -16,3 +16,4 @@ export * from "./Tags";
 export * from "./ToastList";
 export * from "./tasks";
 export { type Tone, toast } from "./toasts";
+export * from "./UsedBy";

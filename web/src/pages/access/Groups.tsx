@@ -21,6 +21,7 @@ export default function Groups() {
         { name: "comment", label: "Comment" },
       ]}
       toUpdate={overwriteParams}
+      referredAs="group"
       removal={(group) => `The members of ${group.groupid} lose the permissions granted to the group.`}
     />
   );

@@ -15,6 +15,7 @@ export default function Pools() {
         { name: "poolid", label: "Name", required: true },
         { name: "comment", label: "Comment" },
       ]}
+      referredAs="pool"
       removal={({ poolid }) => `The permissions granted on ${poolid} are removed. The pool must be empty.`}
       columns={[
         {

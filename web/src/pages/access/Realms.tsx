@@ -98,6 +98,7 @@ export default function Realms() {
         idKey="realm"
         disabled={needs("/access/realm", "Realm.Allocate")}
         fields={FIELDS}
+        referredAs="realm"
         removal={({ realm }) =>
           `Users of ${realm} can no longer log in, and any sync jobs for it fail until they are removed.`
         }

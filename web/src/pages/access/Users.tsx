@@ -49,6 +49,7 @@ export default function Users() {
       fields={(user) => (user ? DETAILS : [...IDENTITY, ...DETAILS])}
       toCreate={({ name = "", realm, repeat: _repeat, ...values }) => ({ userid: `${name}@${realm}`, ...values })}
       toUpdate={overwriteParams}
+      referredAs="user"
       removal={({ userid }) => `The password, second factors, API tokens and permissions of ${userid} are deleted.`}
       actions={(user) => [
         {

@@ -50,6 +50,7 @@ function MappingTable({ kind }: { kind: Kind }) {
       idKey="id"
       fields={fields}
       disabled={needs(`/mapping/${kind}`, "Mapping.Modify")}
+      referredAs={`${kind}-mapping`}
       removal={({ id }) => `Guests that use ${id} can no longer start.`}
       columns={[
         { title: "Name", value: "id" },

@@ -18,6 +18,7 @@ import {
   toast,
   updateParams,
   type Values,
+  withUsers,
 } from "@/ui";
 
 type Target = Row<"/cluster/notifications/targets">;
@@ -167,7 +168,12 @@ function targetActions({ name, type }: Target, disabled?: string): Action[] {
       label: "Remove",
       disabled,
       danger: true,
-      run: () => confirmAction(`Remove target ${name}`, "Its settings and credentials are deleted.", del(path)),
+      run: () =>
+        confirmAction(
+          `Remove target ${name}`,
+          withUsers("Its settings and credentials are deleted.", "notification-target", name),
+          del(path),
+        ),
     },
   ];
 }

@@ -66,6 +66,7 @@ export default function Network({ node }: { node: string }) {
         fields={(row) => interfaceFields(path, row)}
         disabled={disabled}
         locked={(row) => row.locked}
+        referredAs="bridge"
         removal={() => "Its configuration is removed when you apply the changes."}
         actions={(row) =>
           row.cidr && row.type !== "bridge"

@@ -47,6 +47,7 @@ export function AcmePlugins() {
       fields={FIELDS}
       toCreate={({ plugin, ...values }) => ({ ...encoded(values), id: plugin, type: "dns" })}
       toUpdate={(values, initial) => encoded(updateParams(values, initial))}
+      referredAs="acme-plugin"
       removal={({ plugin }) => `Certificates that use ${plugin} can no longer be renewed.`}
     />
   );

@@ -14,6 +14,7 @@ import {
   Table,
   toast,
   updateParams,
+  withUsers,
 } from "@/ui";
 import { PICKERS, STORAGE_NAME } from "./pickers";
 import { CONTENT, contentText, type StorageType, typeLabel, useStorageTypes } from "./types";
@@ -63,7 +64,11 @@ function edit({ storage, type }: Definition, types: StorageType[]) {
 function remove({ storage }: Definition) {
   return confirmAction(
     `Remove storage ${storage}`,
-    "The data on the storage is kept, but guests that have disks on it can no longer start.",
+    withUsers(
+      "The data on the storage is kept, but guests that have disks on it can no longer start.",
+      "storage",
+      storage,
+    ),
     del(url`/storage/${storage}`),
   );
 }

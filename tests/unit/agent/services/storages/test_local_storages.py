@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.membership.storages import with_local, with_renamed
+from agent.membership.storages import with_local
 from kvorum.config.sections import SectionConfig
 from kvorum.errors import AlreadyExists
 from kvorum.v1 import cluster_pb2 as pb
@@ -66,8 +66,3 @@ def test_no_storage_is_replaced():
     (declared,) = SectionConfig.parse(thin())
     with pytest.raises(AlreadyExists):
         with_local(SectionConfig.parse(thin("a") + "\n" + thin("b", "local-lvm-n2")), declared, "n2")
-
-
-def test_a_rename_changes_only_that_node():
-    text = thin(more="\tnodes n1,n10\n") + "\n# kept\n" + thin(id_="n1")
-    assert with_renamed(SectionConfig.parse(text), "n1", "a").render() == text.replace("n1,n10", "a,n10")
