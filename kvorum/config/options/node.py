@@ -24,6 +24,8 @@ NODE = OptionFile(
            label="Start delay", default="0", minimum=0, maximum=300),
     Option("ballooning-target", "integer", "Memory usage, in percent, that ballooning aims for.",
            label="Ballooning target", default="80", minimum=0, maximum=100),
+    Option("failure-domain", "string", "The node's room or rack. Votes are spread over these.", label="Failure domain",
+           pattern=r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}", hint="up to 63 letters, digits, dots, hyphens and underscores"),
     Option("acme", "properties", "The node's ACME certificate.", label="ACME", default_key="account", properties=(
         Option("account", "string", "ACME account.", label="Account", default=DEFAULT_ACCOUNT, pattern=ACCOUNT_NAME,
                hint=ACCOUNT_HINT),
