@@ -9,17 +9,19 @@ import fcntl
 import logging
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import IO
 
 from msgspec import structs
 
+from clusterfs import cluster_time
 from clusterfs.change_counter import STATUS_NAME, ChangeCounter
 from clusterfs.fuse.abort_helper import AbortHelper
 from clusterfs.replica import peer_cache as seeds
 from clusterfs.replica.interfaces import ReplicaFactory
+from clusterfs.replica.links import reaches_majority
 from clusterfs.replica.peer_cache import PeerCache
 from clusterfs.replica.proposer import Author
 from clusterfs.replica.recovery import (
@@ -38,6 +40,7 @@ from clusterfs.runtime import ReplicaRuntime
 from clusterfs.state.commands import MemberPut, MemberRemove, MemberRename, Write
 from clusterfs.state.membership import Member
 from kvorum import epochs
+from kvorum._internal.address_trial import TRIAL_S
 from kvorum.errors import (
     AlreadyExists,
     InvalidInput,
@@ -132,6 +135,9 @@ class Daemon:
         """Start the previously active replica, if there is one."""
         with self._mutex:
             self._finish_rejoin()
+            has_data = (self._places.clusterfs / seeds.FILE).exists()
+            if has_data and self._running is None and not self._places.identity.exists():
+                log.warning("this node has left its cluster: archived the replica's data in %s", self._archive())
             seed = seeds.load(self._places.clusterfs)
             if seed is not None and self._running is None:
                 identity = load_identity(self._places.identity)
@@ -386,16 +392,30 @@ class Daemon:
             raise AlreadyExists(f"address {address} is already used by {same}")
         running.proposer.execute(MemberPut(uid, member.name, address, member.number), author, deadline_s=deadline_s)
 
-    def readdress(self, address: str) -> None:
+    def readdress(self, address: str, peers: Mapping[str, str]) -> None:
         """Restart the replica on this node's new address, and announce it after reconnecting to the cluster.
 
-        This also works if the replica cannot start because its old address is gone. Raises Refused or OSError.
+        `peers` has the new addresses of other members by name. This also works if the replica cannot start because its
+        old address is gone. Raises NotFound, Refused or OSError.
         """
         with self._mutex:
-            identity, seed = load_identity(self._places.identity), seeds.load(self._places.clusterfs)
+            identity = load_identity(self._places.identity)
+            seed = seeds.load(self._places.clusterfs)
             if seed is None:
                 raise Refused("this node is not in a cluster")
-            self._restart(structs.replace(identity, address=address), structs.replace(seed, moved=True))
+            uids = {member.name.lower(): member.uid for member in seed.members}
+            if unknown := sorted(name for name in peers if name.lower() not in uids):
+                known = ", ".join(member.name for member in seed.members)
+                raise NotFound(f"{', '.join(unknown)} is not a node of this cluster", remedy=f"use one of {known}")
+            moved = seed.moved_peers | {uids[name.lower()]: one for name, one in peers.items()}
+            if moved.pop(identity.uid, address) != address:
+                raise InvalidInput(f"two different addresses are given for {identity.name}", field="peers")
+            seed = structs.replace(seed, moved=True, moved_peers=moved)
+            if not self._switch(structs.replace(identity, address=address), seed):
+                raise Refused(
+                    f"this node reached no majority from {address}, and has returned to {identity.address}",
+                    remedy="check that address's cabling, routes and firewall",
+                )
 
     def _schedule_identity_change(self, identity: Identity) -> None:
         """Restart with a new identity on a separate thread, since the restart stops the calling maintenance thread."""
@@ -413,13 +433,35 @@ class Daemon:
                 "this node is now %s at %s (was %s at %s)", identity.name, identity.address, before.name, before.address
             )
             try:
-                self._restart(identity, running.seed)
+                self._switch(identity, running.seed)
                 return
             except (KvorumError, OSError) as error:
                 log.error("cannot restart as %s at %s yet: %s", identity.name, identity.address, error)
                 self._restart(before, running.seed)
         # Delay the retry, because an operator must first configure the address on this host.
         time.sleep(IDENTITY_RETRY_S)
+
+    def _switch(self, identity: Identity, seed: PeerCache) -> bool:
+        """Restart with a new identity. Return False after going back, because its address reached no majority."""
+        before = self._running
+        had_majority = before is not None and reaches_majority(before.replica.status())
+        self._restart(identity, seed)
+        if before is None or not had_majority or before.identity.address == identity.address:
+            return True
+        previous = before.identity.address
+        if _reconnects(self.running):
+            return True
+        try:
+            # The cluster may have recorded the new address, so the old one must be published again.
+            self._restart(structs.replace(identity, address=previous), structs.replace(seed, moved=True))
+        except OSError as error:
+            log.warning("cannot return to %s: %s", previous, error)
+            self._restart(identity, seed)
+            return True
+        message = f"no majority was reachable from {identity.address}: returned to {previous}"
+        log.warning("%s", message)
+        self.running.note_warning(message)
+        return False
 
     def _restart(self, identity: Identity, seed: PeerCache) -> None:
         if self._running is not None:
@@ -494,6 +536,16 @@ def _wait_for_promotion(running: ReplicaRuntime, uid: str, *, end: float) -> Non
         if uid in status.members or not isinstance(step, Promote):
             return
         time.sleep(POLL_S)
+
+
+def _reconnects(running: ReplicaRuntime) -> bool:
+    """Return whether a replica that has just started reaches a majority in time."""
+    end = time.monotonic() + TRIAL_S
+    while not reaches_majority(running.replica.status()):
+        if time.monotonic() > end:
+            return False
+        time.sleep(POLL_S)
+    return True
 
 
 def _wait_for_quorum(running: ReplicaRuntime) -> None:

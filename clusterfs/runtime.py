@@ -74,7 +74,7 @@ class ReplicaRuntime:
         self.machine = StoreMachine(on_broken=on_broken, on_change=on_change)
         self.replica = make_replica(
             identity=identity,
-            members={member.uid: member.address for member in seed.members},
+            members={member.uid: seed.moved_peers.get(member.uid, member.address) for member in seed.members},
             directory=directory / "raft",
             machine=self.machine,
             pki=pki,
@@ -204,6 +204,7 @@ class ReplicaRuntime:
                 status, _, _ = self.noted_status()
                 if self._mounted is not None:
                     self._mounted.check_quorum()
+                self.links.supervise(status, self.proposer)
                 if self._has_tasks(status):
                     self._run_periodic_tasks(status)
             except (KvorumError, OSError) as error:
@@ -291,9 +292,9 @@ class ReplicaRuntime:
         if self.identity.uid in state.members:
             ordered = sorted(state.members.values(), key=lambda member: member.number)
             epoch = max(self.seed.epoch, self.replica.status().epoch)
-            seed = PeerCache(
-                cluster_name=self.seed.cluster_name, members=ordered, joining=False, epoch=epoch, moved=self.seed.moved
-            )
+            pending = self.seed.moved_peers
+            pending = {one.uid: pending[one.uid] for one in ordered if pending.get(one.uid, one.address) != one.address}
+            seed = structs.replace(self.seed, members=ordered, joining=False, epoch=epoch, moved_peers=pending)
             if seed != self.seed:
                 seeds.save(seed, self._directory)
                 self.seed = seed

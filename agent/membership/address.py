@@ -3,10 +3,12 @@
 import asyncio
 import logging
 import time
+from collections.abc import Mapping
 
 import grpc
 
 from agent.access.caller import Caller, forwarded
+from agent.pki.certificates import parse_address
 from kvorum.errors import KvorumError, Refused, Unreachable
 from kvorum.ids import node_resource
 from kvorum.node import Identity, load_identity
@@ -14,9 +16,10 @@ from kvorum.rpc import from_rpc_error
 from kvorum.v1 import cluster_pb2, replica_pb2
 from kvorum.v1.cluster_pb2_grpc import ClusterServiceStub
 
+from .address_check import prove, require_kept
 from .core import MembershipContext, require_own_address
 from .links import require_unused
-from .view import Member, require_member, require_quorum
+from .view import Member, MembershipView, require_member, require_quorum
 
 log = logging.getLogger(__name__)
 
@@ -28,32 +31,50 @@ REOPEN_S = 8.0
 async def set_address(core: MembershipContext, *, name: str, address: str, caller: Caller) -> None:
     """Change a node's address, forwarding the call to that node if necessary.
 
-    Raises NotFound, AlreadyExists, NoQuorum, or InvalidInput if its host does not have the address.
+    Raises NotFound, AlreadyExists, NoQuorum, InvalidInput if its host does not have the address, or Refused if the
+    other nodes cannot reach it there.
     """
     identity = core.require_identity()
     view = await core.membership.refresh()
     member = require_member(view, name)
     require_quorum(view)
-    if member.uid != identity.uid:
-        if caller.via:
-            raise Refused(f"{member.name} is not this node", remedy="try again")
+    if member.uid == identity.uid:
+        await _move(core, view, member, address, author=caller.author)
+        # The change closes the connections to this node's TLS port, so only a local caller can wait for the outcome.
+        if not caller.is_local:
+            return
+    elif caller.via:
+        raise Refused(f"{member.name} is not this node", remedy="try again")
+    else:
         await _forward(core, member, address)
-        return
+    wanted = str(parse_address(address))
+    if wanted != member.address:
+        await require_kept(core, view, lambda after: any(one.address == wanted for one in after.members))
+
+
+async def _move(core: MembershipContext, view: MembershipView, member: Member, address: str, *, author: str) -> None:
     address = require_own_address(address, field_name="address")
     if any(address in other.extra_addresses for other in view.members):
         require_unused(view, address)
+    await prove(core, 0, address, {other.name: other.address for other in view.members})
     request = replica_pb2.MoveMemberRequest(uid=member.uid, address=address)
-    await core.clusterfs.ask(core.clusterfs.replica.MoveMember, request, author=caller.author)
-    log.info("node address changed from %s to %s by %s", member.address, address, caller.author)
+    await core.clusterfs.ask(core.clusterfs.replica.MoveMember, request, author=author)
+    log.info("node address changed from %s to %s by %s", member.address, address, author)
 
 
-async def readdress(core: MembershipContext, *, address: str) -> None:
-    """Update the local replica after the host's address has already changed. Raises InvalidInput or Refused."""
+async def readdress(core: MembershipContext, *, address: str, peers: Mapping[str, str]) -> None:
+    """Update the local replica after the address of this host, and those of `peers`, have already changed.
+
+    Raises InvalidInput, NotFound or Refused.
+    """
     core.require_identity()
     core.require_idle()
     address = require_own_address(address, field_name="address")
+    peers = {name.lower(): str(parse_address(text, field="peers")) for name, text in peers.items()}
     async with core.changing:
-        request = replica_pb2.ReaddressReplicaRequest(address=address)
+        view = await core.membership.refresh()
+        await prove(core, 0, address, {one.name: peers.get(one.name.lower(), one.address) for one in view.members})
+        request = replica_pb2.ReaddressReplicaRequest(address=address, peers=peers)
         await core.clusterfs.ask(core.clusterfs.replica.ReaddressReplica, request, timeout_s=MOVE_TIMEOUT_S)
 
 

@@ -16,12 +16,13 @@ from kvorum.rpc import from_rpc_error
 from kvorum.v1 import cluster_pb2, store_pb2
 from kvorum.v1.cluster_pb2_grpc import ClusterServiceStub
 
+from .address_check import prove, require_kept
 from .core import MembershipContext, require_own_address
 from .view import Member, MembershipView, require_member, require_quorum
 
 log = logging.getLogger(__name__)
 
-CHECK_TIMEOUT_S = 10.0
+CHECK_TIMEOUT_S = 20.0
 WRITE_TRIES = 5
 
 
@@ -41,7 +42,9 @@ async def update_link(
         require_unused(view, address, but=(member.uid, number))
         if ipaddress.ip_address(address).is_loopback and not ipaddress.ip_address(member.address).is_loopback:
             raise InvalidInput(f"other nodes cannot reach the loopback address {address}", field="addresses")
-    await asyncio.gather(*(_require_on_host(core, member, address) for member, address in wanted.items()))
+    current = {member: link.address for member in view.members if (link := member.link(number))}
+    sources = {member.name: address for member, address in (current | wanted).items()}
+    await asyncio.gather(*(_require_usable(core, member, number, sources) for member in wanted))
 
     def change(links: Links) -> Links:
         before = links.get(number, Link())
@@ -50,6 +53,12 @@ async def update_link(
         return {**links, number: Link(before.priority if priority is None else priority, before.addresses | by_uid)}
 
     await _edit(core, change, author=author, reason=f"link {number} set")
+
+    def is_in_effect(after: MembershipView) -> bool:
+        return set(by_uid.values()) <= {address for member in after.members for address in member.extra_addresses}
+
+    if any(current.get(member, address) != address for member, address in wanted.items()):
+        await require_kept(core, view, is_in_effect)
 
 
 async def delete_link(core: MembershipContext, number: int, names: Collection[str], *, author: str) -> None:
@@ -73,6 +82,13 @@ async def delete_link(core: MembershipContext, number: int, names: Collection[st
         return {**links, number: Link(before.priority, left) if left else Link()}
 
     await _edit(core, change, author=author, reason=f"link {number} removed")
+
+
+async def check_address(core: MembershipContext, number: int, address: str, sources: Mapping[str, str]) -> None:
+    """Raise InvalidInput unless this host has the address, or Refused if using it on the link would break a path."""
+    address = require_own_address(address, field_name="addresses")
+    if sources:
+        await prove(core, number, address, {name: cluster_links.normalize(text) for name, text in sources.items()})
 
 
 def check_own(addresses: Mapping[int, str]) -> None:
@@ -116,12 +132,13 @@ def _no_link(number: int) -> NotFound:
     return NotFound(f"link {number} does not exist", remedy="see 'kvorum cluster link list'")
 
 
-async def _require_on_host(core: MembershipContext, member: Member, address: str) -> None:
+async def _require_usable(core: MembershipContext, member: Member, number: int, sources: Mapping[str, str]) -> None:
+    address = sources[member.name]
     if member.uid == core.require_identity().uid:
-        require_own_address(address, field_name="addresses")
+        await check_address(core, number, address, sources)
         return
     stub = ClusterServiceStub(core.peers.agent(member.name))
-    request = cluster_pb2.CheckLinkAddressRequest(address=address)
+    request = cluster_pb2.CheckLinkAddressRequest(address=address, number=number, sources=sources)
     try:
         await stub.CheckLinkAddress(request, timeout=CHECK_TIMEOUT_S, metadata=forwarded())
     except grpc.aio.AioRpcError as error:
@@ -129,6 +146,8 @@ async def _require_on_host(core: MembershipContext, member: Member, address: str
             message = f"node {member.name} runs a release that supports only one link"
             raise Refused(message, remedy="upgrade it, or leave it out until then") from error
         found = from_rpc_error(error)
+        if isinstance(found, Refused):
+            raise found from error
         if isinstance(found, InvalidInput):
             remedy = f"use one listed by 'ip address' on {member.name}"
             message = f"{address} is not an address of node {member.name}"

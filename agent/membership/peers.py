@@ -95,6 +95,10 @@ class Peers:
                 await self._membership.refresh()
         return self.agent(node_name)
 
+    def fallback_address(self, node_name: str) -> str:
+        """Return the address at which a member reaches this node while link 0 is down between them, or ""."""
+        return self._membership.view.own_address_towards(node_name)
+
     async def close(self) -> None:
         """Close all channels. Also called on leaving a cluster, since the next one uses different keys."""
         channels = [known.channel for known in self._open.values()]

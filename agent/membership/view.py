@@ -36,6 +36,8 @@ class MemberLink:
     priority: int = 0
     is_up: bool = False
     is_active: bool = False
+    # Connected, but a last resort, because it has failed this node's probe.
+    is_avoided: bool = False
     # False if this node has no connection to expect on the link. Set by `MembershipView.links_of`.
     is_shared: bool = True
 
@@ -107,6 +109,15 @@ class MembershipView:
             replace(link, is_up=link.number in working, is_shared=link.number in used)
             for link in member.links or [MemberLink(0, member.address)]
         ]
+
+    def own_address_towards(self, name: str) -> str:
+        """Return this node's address on the link in use with a member if link 0 to it is down, and otherwise ""."""
+        own = self.by_uid(self.self_uid)
+        member = self.by_name(name)
+        if own is None or member is None or any(link.is_up and link.number == 0 for link in member.links):
+            return ""
+        in_use = {link.number for link in member.links if link.is_active}
+        return next((link.address for link in own.links if link.number in in_use), "")
 
     def link_states(self) -> dict[tuple[int, str], bool]:
         """Return whether each link to each other node works, by link number and node name. Empty with one link."""
@@ -217,7 +228,10 @@ def view_of(status: replica_pb2.GetReplicaStatusResponse) -> MembershipView:
             number=member.number,
             is_voter=member.voter,
             is_witness=member.witness,
-            links=tuple(MemberLink(one.number, one.address, one.priority, one.up, one.active) for one in member.links),
+            links=tuple(
+                MemberLink(one.number, one.address, one.priority, one.up, one.active, one.avoided)
+                for one in member.links
+            ),
         )
         for member in status.members
     ]

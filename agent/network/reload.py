@@ -42,26 +42,43 @@ class Plan(msgspec.Struct):
     grace_s: float = 0
     # Time to wait for a confirmation, or 0 if none is needed.
     confirm_s: int = 0
+    # For this node's address on each additional cluster link, the other members' addresses there.
+    links: dict[str, list[str]] = {}
 
 
-async def reachable(plan: Plan) -> int:
-    """Count the members that answer from the node's cluster address, including the node itself."""
+async def reachable(plan: Plan) -> dict[str, int]:
+    """Count the members that answer from each of the node's cluster addresses, including the node itself."""
+    paths = {plan.address: plan.peers, **plan.links}
+    return dict(zip(paths, await asyncio.gather(*map(_count, paths, paths.values())), strict=True))
+
+
+def required(plan: Plan, *before: dict[str, int]) -> dict[str, int]:
+    """Return how many members each address must still reach: as many as before the change, up to a majority.
+
+    An additional link that reached no other member may be changed freely.
+    """
+    majority = (len(plan.peers) + 1) // 2 + 1
+    best = {address: max(counts[address] for counts in before) for address in before[0]}
+    return {address: min(majority, count) for address, count in best.items() if count > 1 or address == plan.address}
+
+
+async def _count(address: str, peers: list[str]) -> int:
     try:
-        with socket.socket(socket.AF_INET6 if ":" in plan.address else socket.AF_INET) as own:
-            own.bind((plan.address, 0))
+        with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET) as own:
+            own.bind((address, 0))
     except OSError:
         return 0
 
     async def answers(peer: str) -> bool:
         try:
             async with asyncio.timeout(_PROBE_S):
-                _, writer = await asyncio.open_connection(peer, AGENT_PORT, local_addr=(plan.address, 0))
+                _, writer = await asyncio.open_connection(peer, AGENT_PORT, local_addr=(address, 0))
         except OSError as error:
             return isinstance(error, ConnectionRefusedError)
         writer.close()
         return True
 
-    return 1 + sum(await asyncio.gather(*map(answers, plan.peers)))
+    return 1 + sum(await asyncio.gather(*map(answers, peers)))
 
 
 async def _ifupdown(*command: str) -> list[str]:
@@ -93,8 +110,7 @@ class Reload:
 
     async def apply(self) -> None:
         files = self._files
-        majority = (len(self._plan.peers) + 1) // 2 + 1
-        needed = min(majority, max([await reachable(self._plan) for _ in range(2)]))
+        needed = required(self._plan, await reachable(self._plan), await reachable(self._plan))
         # Without a staged file, this applies manual edits, and the last applied file is the one to go back to.
         previous = b"" if files.staged.exists() else read(files.state / "applied")
         names = {one for name, found in self._old.settings().items() for one in (name, *lower_interfaces(found))}
@@ -132,18 +148,20 @@ class Reload:
             warnings.append(f"{name} lost {cidr}, which is not in {self._files.current}")
         return warnings
 
-    async def _watch(self, reloading: asyncio.Task[list[str]], needed: int) -> None:
+    async def _watch(self, reloading: asyncio.Task[list[str]], needed: dict[str, int]) -> None:
         """Return when the change is to be kept, or raise the reason to undo it."""
         connected_at = unsettled_at = time.monotonic()
         deadline = None
         while self._files.rollback.exists():
-            is_connected, now = await reachable(self._plan) >= needed, time.monotonic()
-            if is_connected:
+            counts = await reachable(self._plan)
+            now = time.monotonic()
+            lost = [address for address, count in needed.items() if counts[address] < count]
+            if not lost:
                 connected_at = now
             elif now - connected_at > self._plan.grace_s:
-                raise Refused(f"the node lost its cluster address {self._plan.address} or contact with the cluster")
+                raise Refused(f"the node lost its cluster address {lost[0]} or contact with the cluster")
             warnings = reloading.result() if reloading.done() else None
-            if warnings is None or not is_connected:
+            if warnings is None or lost:
                 unsettled_at = now
             elif deadline is None and now - unsettled_at > _SETTLE_S:
                 if not self._plan.confirm_s:

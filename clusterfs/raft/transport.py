@@ -564,7 +564,7 @@ class TlsTransport(RaftTransport):
 
     def _check_links(self, uid: str, peer: Peer, now: float) -> None:
         """Update the health of a peer's connections and switch to another if it is better."""
-        connections = peer.connections(self._cluster_links.order)
+        connections = peer.connections(self._cluster_links.order_for(uid))
         for link in connections:
             link.is_stalled = self._is_suspect(link, now) or link.is_retransmitting()
             if link.is_stalled:
@@ -580,7 +580,7 @@ class TlsTransport(RaftTransport):
         if before is None:
             return
         current = self._up[uid]
-        order = self._cluster_links.order
+        order = self._cluster_links.order_for(uid)
         # A peer leaves a preferred link only if it has failed, which this node may not have noticed yet.
         if current is before and order.index(link.number) > order.index(before.number):
             before.working_since = now
@@ -626,7 +626,8 @@ class TlsTransport(RaftTransport):
             route.link = None
         if self._up.get(link.uid) is not link:
             return
-        if (spare := choose(peer.connections(self._cluster_links.order), None, self._now())) is not None:
+        order = self._cluster_links.order_for(link.uid)
+        if (spare := choose(peer.connections(order), None, self._now())) is not None:
             self._send_on(link.uid, spare)
         else:
             self._up = {uid: one for uid, one in self._up.items() if one is not link}

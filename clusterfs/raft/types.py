@@ -59,6 +59,12 @@ class Links:
     peers: Mapping[str, Mapping[int, Address]] = field(default_factory=dict)
     # Link 0 and every link in `own`, the preferred one first.
     order: tuple[int, ...] = (0,)
+    # Pairs of a peer and a link that carries small messages to it, but not everything.
+    avoided: frozenset[tuple[str, int]] = frozenset()
+
+    def order_for(self, uid: str) -> list[int]:
+        """Return the link numbers for a peer, with the preferred one first and the avoided ones last."""
+        return sorted(self.order, key=lambda number: (uid, number) in self.avoided)
 
 
 @dataclass(frozen=True, slots=True)

@@ -44,7 +44,7 @@ class RaftReplica:
     def move_member(self, uid: str, host: str, *, deadline_s: float) -> None:
         self._replica.move_member(uid, Address(host, RAFT_PORT), deadline_s=deadline_s)
 
-    def suggest(self, op: Literal["add", "learn", "move", "remove"], uid: str, host: str) -> None:
+    def suggest(self, op: Literal["add", "learn", "demote", "move", "remove"], uid: str, host: str) -> None:
         self._replica.suggest(ConfChange(op, uid, host, RAFT_PORT if host else 0))
 
     def hand_over(self) -> None:
@@ -56,12 +56,12 @@ class RaftReplica:
     def allow_peer(self, uid: str, host: str) -> None:
         self._replica.allow_peer(uid, Address(host, RAFT_PORT))
 
-    def set_links(self, uid: str, hosts: Mapping[str, Mapping[int, str]]) -> None:
+    def set_links(self, uid: str, hosts: Mapping[str, Mapping[int, str]], avoided: frozenset[tuple[str, int]]) -> None:
         extra = {
             node: {number: Address(host, RAFT_PORT) for number, host in links.items() if number}
             for node, links in hosts.items()
         }
-        self._replica.set_links(Links(extra.pop(uid, {}), extra, tuple(hosts.get(uid, (0,)))))
+        self._replica.set_links(Links(extra.pop(uid, {}), extra, tuple(hosts.get(uid, (0,))), avoided))
 
     def link_status(self) -> Mapping[str, Mapping[int, LinkStatus]]:
         return self._replica.link_status()

@@ -21,6 +21,8 @@ class PeerCache(msgspec.Struct, frozen=True, kw_only=True):
     epoch: int = 0
     # This node has a new address that it must still publish to the cluster.
     moved: bool = False
+    # New addresses of other members that they have not published yet, by UUID.
+    moved_peers: dict[str, str] = {}
 
 
 def load(directory: Path) -> PeerCache | None:

@@ -80,6 +80,7 @@ class ReplicaService(replica_pb2_grpc.ReplicaServiceServicer):
             links_error=links.error,
             sync_seconds=status.sync_s,
             lag_entries=status.lag_entries,
+            disk_full=status.disk_full,
             lost_entries_uids=status.lost_entries,
         )
         if links.addresses:
@@ -124,12 +125,19 @@ class ReplicaService(replica_pb2_grpc.ReplicaServiceServicer):
         self, request: replica_pb2.ReaddressReplicaRequest, _context: grpc.ServicerContext
     ) -> replica_pb2.ReaddressReplicaResponse:
         try:
-            self._daemon.readdress(request.address)
+            self._daemon.readdress(request.address, request.peers)
         except OSError as error:
             raise Refused(
                 f"cannot listen on {request.address}: {error}", remedy="configure that address on this host"
             ) from error
         return replica_pb2.ReaddressReplicaResponse()
+
+    @unary_handler
+    def AvoidLinks(
+        self, request: replica_pb2.AvoidLinksRequest, _context: grpc.ServicerContext
+    ) -> replica_pb2.AvoidLinksResponse:
+        self._daemon.running.links.avoid(frozenset((one.uid, one.number) for one in request.links))
+        return replica_pb2.AvoidLinksResponse()
 
     @unary_handler
     def PlanRecovery(
@@ -266,13 +274,17 @@ def _member(message: replica_pb2.Member) -> Member:
 
 
 def _link_messages(links: AppliedLinks, uid: str, states: Mapping[int, LinkStatus]) -> list[replica_pb2.MemberLink]:
+    connected = {number for number, state in states.items() if state.is_up}
+    active = {number for number, state in states.items() if state.is_active}
+    avoided = {number for number in connected if (uid, number) in links.avoided}
     return [
         replica_pb2.MemberLink(
             number=number,
             address=address,
             priority=priority_of(links.links, number),
-            up=number in states and states[number].is_up,
-            active=number in states and states[number].is_active,
+            up=number in connected - (avoided - active),
+            active=number in active,
+            avoided=number in avoided,
         )
         for number, address in sorted(links.addresses.get(uid, {}).items())
     ]

@@ -35,14 +35,21 @@ class ClusterApi:
         node_name: str = "",
         witness: bool = False,
         links: Mapping[int, str] | None = None,
+        force: bool = False,
     ) -> pb.Node:
         request = pb.JoinClusterRequest(
-            address=address, token=token, local_address=local_address, node_name=node_name, witness=witness, links=links
+            address=address,
+            token=token,
+            local_address=local_address,
+            node_name=node_name,
+            witness=witness,
+            links=links,
+            force=force,
         )
         return self._call(self._stub.JoinCluster, request, timeout_s=MEMBERSHIP_TIMEOUT_S).node
 
-    def leave(self, *, force: bool = False) -> None:
-        self._call(self._stub.LeaveCluster, pb.LeaveClusterRequest(force=force), timeout_s=MEMBERSHIP_TIMEOUT_S)
+    def leave(self, *, force: bool = False) -> pb.LeaveClusterResponse:
+        return self._call(self._stub.LeaveCluster, pb.LeaveClusterRequest(force=force), timeout_s=MEMBERSHIP_TIMEOUT_S)
 
     def remove_node(self, node: str, *, force: bool = False) -> None:
         request = pb.RemoveNodeRequest(name=node_resource(node), force=force)
@@ -65,8 +72,10 @@ class ClusterApi:
         request = pb.DeleteClusterLinkRequest(number=number, nodes=nodes)
         self._call(self._stub.DeleteClusterLink, request, timeout_s=MEMBERSHIP_TIMEOUT_S)
 
-    def readdress(self, address: str) -> None:
-        self._call(self._stub.ReaddressNode, pb.ReaddressNodeRequest(address=address), timeout_s=MEMBERSHIP_TIMEOUT_S)
+    def readdress(self, address: str, *, peers: Mapping[str, str] | None = None) -> None:
+        """Adopt this host's new address. `peers` has the new addresses of other nodes, by name."""
+        request = pb.ReaddressNodeRequest(address=address, peers=peers)
+        self._call(self._stub.ReaddressNode, request, timeout_s=MEMBERSHIP_TIMEOUT_S)
 
     def plan_recovery(self) -> pb.PlanClusterRecoveryResponse:
         return self._call(self._stub.PlanClusterRecovery, pb.PlanClusterRecoveryRequest())

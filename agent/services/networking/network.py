@@ -6,6 +6,7 @@ import asyncio
 from typing import Any
 
 from agent.ha.profile import profiles
+from agent.membership.view import view_of
 from agent.network import interface_details, links, published, resolver
 from agent.network.host_files import HostFiles, read
 from agent.network.host_network import HostNetwork
@@ -115,12 +116,19 @@ class NetworkService(NodeRpcService, network_pb2_grpc.NetworkServiceServicer):
 
     async def _plan(self, confirm_s: int) -> Plan:
         address, store = self._context.require_identity().address, self._host.store
-        peers = [one.address for one in (await self._context.store.status()).members if one.address != address]
+        view = view_of(await self._context.store.status())
+        others = [one for one in view.members if one.uid != view.self_uid]
+        own = view.by_uid(view.self_uid)
+        extra = {
+            link.address: [theirs.address for one in others if (theirs := one.link(link.number))]
+            for link in (own.links if own else ())
+            if link.number
+        }
         grace_s = GRACE_S
         if (await load(store, "ha/resources.cfg"))[0].strip():
             known, active = await profiles(store)
             grace_s = GRACE_SHARE * min(one.tolerates_s for one in known if active in ("", one.name))
-        return Plan(address, peers, grace_s, confirm_s)
+        return Plan(address, [one.address for one in others], grace_s, confirm_s, extra)
 
     @on_node
     async def ConfirmNetwork(self, request: pb.ConfirmNetworkRequest, context: Any) -> Any:

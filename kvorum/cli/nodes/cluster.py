@@ -15,7 +15,6 @@ from kvorum.cli.nodes.options import CLUSTER_COMMANDS
 from kvorum.cli.nodes.update import update
 from kvorum.cli.output import as_json, local_time, output_option, print_fields, print_table, short
 from kvorum.cli.session import Session
-from kvorum.node import STATE
 
 if typing.TYPE_CHECKING:
     from kvorum.v1 import cluster_pb2 as pb
@@ -121,18 +120,24 @@ def join(
 
 
 @cluster.command()
-@click.option("--force", is_flag=True, help="Leave even if this node has guests. They keep running, and their configs stay in the cluster.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Leave even if this node has guests. They keep running, and their configs stay in the cluster.",
+)
 @click.pass_obj
 def leave(session: Session, force: bool) -> None:
     """Leave the cluster and clean up this node's cluster state."""
     left = session.client.cluster.leave(force=force)
     click.echo("this node has left its cluster")
-    archive = left.archive_path or f"{STATE}/clusterfs-retired-* once kvorum-clusterfs starts"
+    archive = left.archive_path or "/var/lib/kvorum/clusterfs-retired-* once kvorum-clusterfs starts"
     click.echo(f"its copy of the configuration is in {archive}; 'kvorum store export --state-dir' reads it", err=True)
     click.echo("warning: that copy has the cluster's CA key and other secrets; delete it unless you need it", err=True)
     if left.running_guests:
         guests = ", ".join(left.running_guests)
-        click.echo(f"warning: shut down these guests, which still run here, before they start elsewhere: {guests}", err=True)
+        click.echo(
+            f"warning: shut down these guests, which still run here, before they start elsewhere: {guests}", err=True
+        )
 
 
 @cluster.command()

@@ -1,0 +1,51 @@
+"""Tests whether a full-size packet gets from one address to a TCP port at another.
+
+The other host's kernel acknowledges the packet, so the result does not depend on the program that listens there, on its
+release or on its load.
+"""
+
+import asyncio
+import fcntl
+import socket
+import termios
+from enum import StrEnum
+
+TIMEOUT_S = 3.0
+# More than a jumbo frame, so that the first segment is as large as the two hosts allow.
+_PAYLOAD = bytes(10_000)
+_POLL_S = 0.02
+
+
+class Failure(StrEnum):
+    no_answer = "no answer"
+    refused = "connection refused"
+    large_packets = "full-size packets are lost"
+
+
+async def probe(source: str, address: str, port: int, *, timeout_s: float = TIMEOUT_S) -> Failure | None:
+    """Return why the packet did not arrive, or None if it did."""
+    loop = asyncio.get_running_loop()
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET) as sock:
+            sock.setblocking(False)
+            sock.bind((source, 0))
+            await asyncio.wait_for(loop.sock_connect(sock, (address, port)), timeout_s)
+            await loop.sock_sendall(sock, _PAYLOAD)
+            deadline = loop.time() + timeout_s
+            while not _has_arrived(sock):
+                if loop.time() > deadline:
+                    return Failure.large_packets
+                await asyncio.sleep(_POLL_S)
+    except ConnectionRefusedError:
+        return Failure.refused
+    except (ConnectionResetError, BrokenPipeError):
+        return None
+    except OSError:
+        return Failure.no_answer
+    return None
+
+
+def _has_arrived(sock: socket.socket) -> bool:
+    # A listener that has read the packet may reset the connection before its kernel has acknowledged everything.
+    is_reset = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) != 0
+    return is_reset or not any(fcntl.ioctl(sock, termios.TIOCOUTQ, bytes(4)))
