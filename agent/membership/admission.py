@@ -212,16 +212,23 @@ async def remove_member(core: MembershipContext, uid: str) -> None:
 
 
 async def _wait_for_agent(core: MembershipContext, member: replica_pb2.Member) -> None:
-    """Wait until the new node's agent passes a health check over mutual TLS."""
+    """Wait until the new node's agent passes a health check over mutual TLS. Raises NotFound if it withdraws."""
     while True:
         try:
-            await core.membership.refresh()
+            if (await core.membership.refresh()).by_uid(member.uid) is None:
+                break
             stub = health_pb2_grpc.HealthStub(core.peers.agent(member.name))
             await stub.Check(health_pb2.HealthCheckRequest(), timeout=HEALTH_TIMEOUT_S)
             return
         except Exception as error:
             log.debug("node %s: no answer yet: %s", member.name, error)
         await asyncio.sleep(0.5)
+    raise NotFound("it has cancelled its join")
+
+
+async def is_pending(core: MembershipContext, name: str) -> bool:
+    """Return whether the admitting member is still waiting for a new node's agent to answer."""
+    return await core.clusterfs.read(_admission_path(name)) is not None
 
 
 async def _release(core: MembershipContext, name: str) -> None:

@@ -16,6 +16,7 @@ from agent.pki import key_files
 from agent.pki.certificates import CertificateAuthority, parse_address
 from agent.pki.trust_store import TrustStore
 from agent.store.connection import LocalClusterfs
+from ha.keeper import processes
 from kvorum.errors import InvalidInput, KvorumError, NotFound, Refused, Timeout
 from kvorum.ids import NodeName, parse_node_name
 from kvorum.node import AGENT_PORT, Identity, save_identity
@@ -115,26 +116,30 @@ class MembershipContext:
         request = replica_pb2.ActivateReplicaRequest(members=members, cluster_name=identity.cluster_name, epoch=epoch)
         await self.clusterfs.ask(self.clusterfs.replica.ActivateReplica, request, timeout_s=ACTIVATE_TIMEOUT_S)
 
-    async def retire(self) -> None:
-        """Stop the replica and delete the identity and keys. Safe to call after a partial setup."""
+    async def retire(self) -> str:
+        """Stop the replica, delete the identity and keys, and return the path of the archived data, if any.
+
+        Safe to call after a partial setup.
+        """
         self.presence.identity = None
         try:
-            await self._put_aside()
+            return await self._put_aside()
         finally:
             self.paths.identity.unlink(missing_ok=True)
             key_files.remove(self.paths.pki)
             self.paths.gateway_pem.unlink(missing_ok=True)
             await self.peers.close()
 
-    async def _put_aside(self) -> None:
+    async def _put_aside(self) -> str:
         try:
             response: replica_pb2.RetireReplicaResponse = await self.clusterfs.ask(
                 self.clusterfs.replica.RetireReplica, replica_pb2.RetireReplicaRequest()
             )
         except (NotFound, Refused) as error:
             log.debug("no replica to retire: %s", error)
-        else:
-            log.info("the replica's data is kept in %s", response.archive_path)
+            return ""
+        log.info("the replica's data is kept in %s", response.archive_path)
+        return response.archive_path
 
     async def wait_until(
         self, condition: Callable[[MembershipView], bool], *, timeout_s: float, what: str
@@ -161,6 +166,15 @@ class MembershipContext:
             names = await self.clusterfs.names(f"nodes/{node}/{directory}")
             guests += [f"{kind}:{name.removesuffix('.conf')}" for name in names if name.endswith(".conf")]
         return guests
+
+
+async def running_guests() -> list[str]:
+    """Return the guests that run on this host, with or without a config, as IDs such as `vm:100`."""
+    return await asyncio.to_thread(processes.running_guests)
+
+
+def listed(guests: Sequence[str]) -> str:
+    return ", ".join(guests[:5]) + (", ..." if len(guests) > 5 else "")
 
 
 async def authority(clusterfs: LocalClusterfs) -> CertificateAuthority:

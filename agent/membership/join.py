@@ -44,8 +44,8 @@ from kvorum.rpc import from_rpc_error
 from kvorum.v1 import cluster_pb2, replica_pb2
 from kvorum.v1.cluster_pb2_grpc import ClusterServiceStub
 
-from . import storages
-from .core import MembershipContext, require_own_address
+from . import admission, storages
+from .core import POLL_S, MembershipContext, listed, require_own_address, running_guests
 from .peers import host_port, secure_channel
 from .undo import Rollback
 
@@ -55,6 +55,7 @@ CONNECT_TIMEOUT_S = 5.0
 CALL_TIMEOUT_S = 10.0
 ADMIT_TIMEOUT_S = 30.0
 READY_TIMEOUT_S = 60.0
+CONFIRM_TIMEOUT_S = 30.0
 VOTE_TIMEOUT_S = 5.0
 # A token just created on another member may not have replicated yet.
 TOKEN_TRIES = 4
@@ -72,7 +73,14 @@ class JoinEndpoint:
 
 
 async def join_cluster(
-    core: MembershipContext, *, address: str, token_text: str, local_address: str, node_name: str, witness: bool = False
+    core: MembershipContext,
+    *,
+    address: str,
+    token_text: str,
+    local_address: str,
+    node_name: str,
+    witness: bool = False,
+    force: bool = False,
 ) -> None:
     """Join a cluster, rolling back on any error.
 
@@ -85,6 +93,8 @@ async def join_cluster(
         require_unexpired(token.expires, now=core.now())
         host, port = parse_target(address, core.port)
         name = core.node_name(node_name)
+        if not force:
+            await _require_no_guests()
         if local_address:
             local_address = require_own_address(local_address, field_name="local_address")
         endpoint = await asyncio.to_thread(probe_endpoint, host, port)
@@ -120,6 +130,7 @@ async def join_cluster(
             timeout_s=READY_TIMEOUT_S,
             what="this node did not join and catch up with the cluster",
         )
+        await _wait_for_confirmation(core, identity, endpoint)
         # Wait for promotion to voter, so that fault tolerance is in place on return. The join succeeds either way.
         with contextlib.suppress(Timeout):
             await core.wait_until(
@@ -127,6 +138,29 @@ async def join_cluster(
             )
     await storages.add_local(core)
     log.info("joined cluster %s as node %s (%s)", identity.cluster_name, name, uid)
+
+
+async def _require_no_guests() -> None:
+    if running := await running_guests():
+        raise Refused(
+            f"this host still runs guests whose IDs or disks the cluster may also use: {listed(running)}",
+            remedy="shut them down, or add --force",
+        )
+
+
+async def _wait_for_confirmation(core: MembershipContext, identity: Identity, endpoint: JoinEndpoint) -> None:
+    """Wait until the admitting member has reached this agent. Otherwise it would remove this node a minute later."""
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(CONFIRM_TIMEOUT_S):
+            while await admission.is_pending(core, identity.name):  # noqa: ASYNC110 - set by another node
+                await asyncio.sleep(POLL_S)
+            if (await core.membership.refresh()).by_uid(identity.uid) is not None:
+                return
+    raise Unreachable(
+        f"the member at {endpoint.target} cannot connect to this node at {host_port(identity.address, core.port)}",
+        remedy=f"allow incoming TCP port {core.port} on this node, then join with a new token",
+        details={"field": "local_address"},
+    )
 
 
 def parse_target(text: str, default_port: int) -> tuple[str, int]:

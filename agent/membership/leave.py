@@ -15,7 +15,7 @@ from kvorum.rpc import from_rpc_error
 from kvorum.v1 import cluster_pb2, replica_pb2, store_pb2
 from kvorum.v1.cluster_pb2_grpc import ClusterServiceStub
 
-from .core import MembershipContext
+from .core import MembershipContext, listed, running_guests
 from .view import Member, MembershipView, require_quorum
 
 log = logging.getLogger(__name__)
@@ -23,10 +23,10 @@ log = logging.getLogger(__name__)
 REMOVE_TIMEOUT_S = 30.0
 
 
-async def leave_cluster(core: MembershipContext, *, force: bool) -> None:
+async def leave_cluster(core: MembershipContext, *, force: bool) -> cluster_pb2.LeaveClusterResponse:
     """Leave the cluster, then delete the local identity and keys.
 
-    Raises Refused if the node owns guests, or NoQuorum, in both cases without changing anything.
+    Raises Refused if the node owns or runs guests, or NoQuorum, in both cases without changing anything.
     """
     identity = core.require_identity()
     core.require_idle()
@@ -35,17 +35,24 @@ async def leave_cluster(core: MembershipContext, *, force: bool) -> None:
         if not force:
             require_quorum(view)
             _require_no_guests(identity.name, await core.guests_of(identity.name))
+            if running := await running_guests():
+                raise Refused(
+                    f"node {identity.name} runs guests without a config: {listed(running)}",
+                    remedy="shut them down first, or add --force to leave them running",
+                )
         others = [member for member in view.members if member.uid != identity.uid]
         if others:
             await _request_removal(core, view, others, force=force)
         await core.presence.close()
+        archive_path = ""
         try:
-            await core.retire()
+            archive_path = await core.retire()
         except KvorumError as error:
             if not force:
                 raise
-            log.warning("cannot archive the replica's data, the next join will do so: %s", error)
+            log.warning("cannot archive the replica's data, the store will do so when it starts: %s", error)
     log.info("left cluster %s", identity.cluster_name)
+    return cluster_pb2.LeaveClusterResponse(archive_path=archive_path, running_guests=await running_guests())
 
 
 async def remove_node(core: MembershipContext, *, name: str, force: bool, caller: Caller) -> None:
@@ -81,9 +88,8 @@ async def remove_node(core: MembershipContext, *, name: str, force: bool, caller
 
 def _require_no_guests(node: str, guests: list[str]) -> None:
     if guests:
-        shown = ", ".join(guests[:5]) + (", ..." if len(guests) > 5 else "")
         raise Refused(
-            f"node {node} owns {len(guests)} guest(s): {shown}",
+            f"node {node} owns {len(guests)} guest(s): {listed(guests)}",
             remedy="migrate or delete them first, or add --force to leave their configs behind",
         )
 

@@ -15,9 +15,9 @@ class Rollback:
 
     def __init__(self, name: str) -> None:
         self._name = name
-        self._steps: list[tuple[str, Callable[[], Awaitable[None]]]] = []
+        self._steps: list[tuple[str, Callable[[], Awaitable[object]]]] = []
 
-    def add(self, what: str, step: Callable[[], Awaitable[None]]) -> None:
+    def add(self, what: str, step: Callable[[], Awaitable[object]]) -> None:
         """Register a rollback step. It must be safe to run after a partially completed action."""
         self._steps.append((what, step))
 

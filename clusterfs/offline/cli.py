@@ -19,7 +19,7 @@ _state_dir = click.option(
     type=click.Path(path_type=Path, file_okay=False),
     default=STATE,
     show_default=True,
-    help="Directory with the node's identity, keys and data.",
+    help="Directory with the node's identity, keys and data, or an archive such as clusterfs-retired-*.",
 )
 
 
@@ -116,6 +116,7 @@ def export_tree(state_dir: Path, target: str, *, everything: bool) -> None:
     \b
     Examples:
       kvorum store export /root/kvorum-rescue
+      kvorum store export --state-dir /var/lib/kvorum/clusterfs-retired-20260101T120000Z-1 /root/kvorum-old
       kvorum store export - | ssh backup 'cat > kvorum.tar'
     """
     if target == "-" and sys.stdout.isatty():

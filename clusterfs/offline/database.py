@@ -81,9 +81,18 @@ class LoadedStore:
 
 @contextlib.contextmanager
 def lock_data(state_dir: Path) -> Iterator[Path]:
-    """Lock the state directory and yield the store's data directory. Raises Refused or NotFound."""
+    """Lock the state directory and yield the store's data directory. Raises Refused or NotFound.
+
+    `state_dir` may also be a data directory, such as an archive.
+    """
     if not state_dir.is_dir():
         raise NotFound(f"directory {state_dir} does not exist", remedy="specify the state directory with --state-dir")
+    if (state_dir / _RAFT).is_dir():
+        if state_dir.resolve().name != _DATA:
+            # No daemon uses an archive.
+            yield state_dir
+            return
+        state_dir = state_dir.resolve().parent
     with (state_dir / _LOCK).open("ab") as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)

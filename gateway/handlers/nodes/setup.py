@@ -53,6 +53,7 @@ async def join(call: Call) -> Value:
         local_address=links.pop(0, ""),
         node_name=call.text("nodename").strip(),
         witness=call.flag("witness"),
+        force=call.flag("force"),
         links=links,
     )
     await _set_up(call, request, _JOIN_FIELDS)
