@@ -45,3 +45,7 @@ class AgentContext:
                 remedy="run 'kvorum cluster init' or 'kvorum cluster join ADDRESS TOKEN'",
             )
         return identity
+
+    def transfer_address(self, source: str) -> str:
+        """Return the address on which to receive a guest's data from a node: the main one, unless its link is down."""
+        return self.peers.fallback_address(source) or self.require_identity().address

@@ -53,6 +53,8 @@ class OperationContext:
     queue: Queues = field(default_factory=Queues)
     # Returns True if an incoming or outgoing migration is in progress, so its lock is not stale.
     is_migrating: Callable[[Vmid], bool] = lambda vmid: False
+    # Returns the node that reports the guest as running there without its config, or "".
+    stray_node: Callable[[Vmid], str] = lambda vmid: ""
     # Guests shut down for a reboot under HA. They are reported so that HA does not count the stop as a crash.
     rebooting: set[Vmid] = field(default_factory=set)
     # IDs of new guests whose placeholder config is about to be written.

@@ -101,6 +101,11 @@ async def start_now(
     observed = await context.observe(file)
     if observed.state is not RunState.stopped:
         raise Refused(f"guest {file.vmid} is already {observed.state}")
+    if (other := context.stray_node(file.vmid)) not in ("", context.node()):
+        raise Refused(
+            f"guest {file.vmid} is still running on {other}, which does not have its config",
+            remedy="shut it down there first; see 'kvorum health'",
+        )
     # Booting from disk makes any paused migration copy stale.
     file = await context.without_mark(file)
     storages = await context.storages()

@@ -55,7 +55,8 @@ class TargetContext:
 
     host: OperationContext
     records: MigrationRecords
-    address: Callable[[], str]
+    # Returns the address at which the given node reaches this one.
+    address: Callable[[NodeName], str]
     serve_relays: Callable[[IncomingMigration], AbstractAsyncContextManager[None]]
     prepare_driver: Callable[[Guest], Awaitable[None]]
     resume: Callable[[Vmid], Awaitable[None]]
@@ -135,7 +136,7 @@ async def _allocate_resources(
     context: TargetContext, file: GuestFile, guest: IncomingGuest, *, uses_replica: bool
 ) -> PreparedTarget:
     migration_id, storages = str(uuid.uuid4()), await context.host.storages()
-    address = await address_in(guest.network) if guest.network and guest.is_live else context.address()
+    address = await address_in(guest.network) if guest.network and guest.is_live else context.address(guest.source)
     is_mirrored = any(not offer.is_streamed for offer in guest.disks)
     ports = context.hold_ports(migration_id, 2 if is_mirrored else 1) if guest.is_live else (0, 0)
     arrival = IncomingMigration(

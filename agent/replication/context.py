@@ -18,7 +18,8 @@ class ReplicationContext:
     pki: Pki
     jobs: StateFiles[JobState]
     replicas: StateFiles[ReplicaState]
-    address: Callable[[], str]
+    # Returns the address at which the given node reaches this one.
+    address: Callable[[NodeName], str]
     # Returns the UUID of a node. Raises unless it is online and can hold guests.
     peer_uid: Callable[[NodeName], Awaitable[str]]
     # Calls the target's agent. The stream ends without an error once the replica is complete.

@@ -160,7 +160,7 @@ class _Session:
             await volume.apply_properties(quota_bytes)
 
     async def _receive_stream(self, step: _Step, start: str, end: str) -> None:
-        address = self.context.address()
+        address = self.context.address(self.file.node)
         listening = tls_stage(
             "receive",
             self.context.pki,

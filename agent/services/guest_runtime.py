@@ -129,7 +129,7 @@ class GuestRuntime:
         self.arrivals = TargetContext(
             host=self.host,
             records=self._records,
-            address=lambda: context.require_identity().address,
+            address=context.transfer_address,
             serve_relays=self._serve_relays,
             prepare_driver=self.vms.prepare_incoming,
             connect_nics=self._connect_nics,

@@ -69,7 +69,7 @@ class ReplicationService(NodeRpcService, replication_pb2_grpc.ReplicationService
             pki=self._context.paths.pki,
             jobs=StateFiles(directory / "jobs", JobState),
             replicas=StateFiles(directory / "replicas", ReplicaState),
-            address=lambda: self._context.require_identity().address,
+            address=self._context.transfer_address,
             peer_uid=self._peer_uid,
             offer=self._offer,
             notify=Dispatcher(NotificationWatcher(registry.core, registry.events).load).notify,

@@ -65,7 +65,7 @@ class World:
         self.arrivals = TargetContext(
             host=fake_host(self.store, node="n2", driver=self.target, storages=self.target_disks, lease=lease),
             records=self.target_records,
-            address=lambda: "10.0.0.2",
+            address=lambda _source: "10.0.0.2",
             serve_relays=self._serve_relays,
             connect_nics=self._nothing,
             wait_for_process=self._nothing,
