@@ -9,6 +9,7 @@ import rich_click as click
 
 from kvorum import epochs
 from kvorum.cli._printing import print_result
+from kvorum.cli._references import naming_users
 from kvorum.cli.nodes.cpu_baseline import cpu_baseline
 from kvorum.cli.nodes.links import _pairs, link, link_option, print_links
 from kvorum.cli.nodes.options import CLUSTER_COMMANDS
@@ -151,7 +152,8 @@ def remove(session: Session, node: str, force: bool) -> None:
     Example:
       kvorum cluster remove n3
     """
-    session.client.cluster.remove_node(node, force=force)
+    with naming_users(session, "node", node):
+        session.client.cluster.remove_node(node, force=force)
     click.echo(f"{node} is no longer a member")
 
 
