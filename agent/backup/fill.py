@@ -11,6 +11,7 @@ from agent.guests.volume_allocation import allocate, content_of
 from agent.host.pipeline import run_pipeline
 from agent.storage import Storages, images
 from agent.storage.filesystem import mounted
+from agent.storage.trash_space import filling
 from agent.tasks import TaskHandle
 from kvorum.config import GuestConfig
 from kvorum.errors import CommandFailed, InvalidInput, KvorumError
@@ -69,12 +70,18 @@ class Filler:
             return
         self.space.handle.progress(0.0, f"restore {self.archive}")
         errors = UnpackErrors()
-        try:
+
+        async def write() -> None:
+            nonlocal errors
+            errors = UnpackErrors()
             async with AsyncExitStack() as stack:
                 if self.contents.kind is GuestKind.vm:
                     await self._fill_disks(stack, targets)
                 else:
                     await self._fill_trees(stack, targets, config, errors)
+
+        try:
+            await filling(self.storages, [one.volid for one in targets], write)
         except CommandFailed as error:
             message = f"cannot restore {self.archive}: {error.message}"
             raise CommandFailed(message, remedy=_remedy(errors, targets)) from error

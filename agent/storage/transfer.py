@@ -4,6 +4,7 @@ A target volume must be newly allocated and at least as large as its source. Sna
 """
 
 import asyncio
+from functools import partial
 
 from agent.host.commands import run
 from kvorum.config.sizes import MIB
@@ -17,6 +18,7 @@ from .manager import Storages
 from .naming import GUEST_CONTENT, ImageFormat
 from .snapshot_view import opened_at, size_at
 from .sources import NetworkSource, Source
+from .trash_space import filling
 
 
 async def copy(
@@ -114,8 +116,7 @@ async def fill(
     async with storages.opened(target) as opened:
         if not is_zeroed and await storages.is_zeroed(target):
             is_zeroed = await images.starts_empty(opened)
-        await images.convert(
-            source, image_format, opened, target_format, is_zeroed=is_zeroed, progress=progress, bytes_per_s=bytes_per_s
-        )
+        convert = partial(images.convert, source, image_format, opened, target_format, is_zeroed=is_zeroed)
+        await filling(storages, [target], partial(convert, progress=progress, bytes_per_s=bytes_per_s))
         if not isinstance(opened, NetworkSource):
             await images.sync(opened.path)

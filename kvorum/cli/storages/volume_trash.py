@@ -7,7 +7,7 @@ import rich_click as click
 from kvorum.cli import live_names
 from kvorum.cli._printing import print_result
 from kvorum.cli.arguments import wait_option
-from kvorum.cli.output import output_option
+from kvorum.cli.output import asked_format, output_option
 from kvorum.cli.progress import finish
 from kvorum.cli.session import Session
 
@@ -49,9 +49,9 @@ def list_entries(session: Session, storage: str, vmid: int, output: str) -> None
         }
         for one in entries
     )
-    print_result(
-        output, entries, rows=rows, columns=("entry", "type", "guest", "node", "deleted", "expires", "volumes")
-    )
+    # An entry also has its guest's ID, which `recover` and `purge` do not take.
+    result = [{"id": one.id} for one in entries] if asked_format() == "name" else entries
+    print_result(output, result, rows=rows, columns=("entry", "type", "guest", "node", "deleted", "expires", "volumes"))
 
 
 @trash.command()
