@@ -33,7 +33,7 @@ WORKER_TYPES = frozenset(
         *("qmigrate", "vzmigrate", "qmmove", "move_volume", "qmreset", "qmpause", "resize"),
         *("vzmount", "vzumount"),
         *("vzdump", "imgcopy", "imgdel", "download", "prunebackups", "verifybackups", "restoretest", "restoreconfig"),
-        *("restoredisk", "filerestore", "copybackups"),
+        *("restoredisk", "filerestore", "copybackups", "changepassword"),
         *("hastart", "hastop", "hamigrate", "harelocate"),
         *("vncproxy", "vncshell", "vzconsole", "spiceproxy", "spiceshell"),
         "auth-realm-sync",

@@ -14,8 +14,9 @@ from kvorum.config.retention import parse_retention
 from kvorum.errors import CommandFailed, InvalidInput
 from kvorum.ids import Volid, parse_volid
 
-from . import prune
+from . import prune, repair
 from .repository import locking
+from .verifications import is_trusted, list_backups
 
 
 def require_repositories(storages: Storages, options: BackupOptions, *, is_job: bool = False) -> None:
@@ -70,11 +71,21 @@ async def copy_backups(context: OperationContext, handle: TaskHandle, options: B
     def is_wanted(name: BackupName) -> bool:
         return not guests or name.vmid in guests
 
-    if not (offered := await storages.list(options["storage"], "backup")):
+    if not (offered := await list_backups(context, storages, options["storage"])):
         handle.warn(f"storage {options['storage']} has no backups")
         return
     await target.prepare(like=source)
-    names = plan_copy(offered, await storages.list(storage, "backup"), parse_retention(retention), is_wanted, storage)
+    if problem := await repair.drop_damage(context, handle, storage):
+        # New copies could use the damaged data, and then displace intact ones.
+        raise CommandFailed(problem)
+    present = await list_backups(context, storages, storage)
+    protected = {parse_volid(one.volid)[1] for one in offered if one.is_protected and is_trusted(one)}
+    for one in present:
+        if not one.is_protected and (name := parse_volid(one.volid)[1]) in protected:
+            await target.annotate(name, notes=None, is_protected=True)
+            handle.log(f"protected {one.volid}, like its original")
+    present = [replace(one, is_protected=True) if parse_volid(one.volid)[1] in protected else one for one in present]
+    names = plan_copy(offered, present, parse_retention(retention), is_wanted, storage)
     snapshots = [*{one.name: one for one in await source.snapshots() if one.name in names}.values()]
     handle.progress(-1.0, f"copy {len(snapshots)} backup(s) to {storage}")
     errors = await _copy(handle, source, target, snapshots) if snapshots else []
@@ -84,5 +95,6 @@ async def copy_backups(context: OperationContext, handle: TaskHandle, options: B
     if missing := [one.name for one in snapshots if one.name not in copies]:
         cause = errors[0] if errors else "it was removed from the source"
         raise CommandFailed(f"cannot copy {len(missing)} backup(s), such as {missing[-1]}: {cause}")
-    if "remove" in (marks := await prune.plan(storages, storage, retention, is_wanted)).values():
+    await repair.recheck(context, handle, storage)
+    if "remove" in (marks := await prune.plan(context, storage, retention, is_wanted)).values():
         await prune.remove(context, handle, storage, marks)

@@ -41,7 +41,7 @@ from kvorum.errors import KvorumError, NotFound, Refused, TaskFailed
 from kvorum.ids import Vmid, Volid
 from kvorum.preflight import require_none
 
-from . import archives
+from . import archives, verifications
 from .guest_config import (
     FIRMWARE_KEYS,
     archived_files,
@@ -114,7 +114,8 @@ class GuestBackup:
         target = self.storages.driver(self.options["storage"])
         timeout_s = 60 * self.options.number("lockwait") + 1
         if isinstance(target, ResticStorage) and self.options.flag("incremental"):
-            self._tree = NewTree(target, self.space, volid, self.options, notes)
+            distrusted = partial(verifications.distrusted, host, self.storages)
+            self._tree = NewTree(target, self.space, volid, self.options, notes, distrusted)
         store = partial(archives.store, self.storages, self.space, volid, options=self.options, notes=notes)
         try:
             async with AsyncExitStack() as slot:
@@ -359,7 +360,9 @@ class GuestBackup:
         if (method := self.storages.snapshot_method(volid)) is not SnapshotMethod.native:
             self.space.handle.log(f"the container does not run while {volid} is copied")
         if method is SnapshotMethod.none:
-            copy = await copy_volume(self.host, self.space.handle, volid, self.file.vmid, kind=self.file.kind)
+            copy = await copy_volume(
+                self.host.without_quota_limits(), self.space.handle, volid, self.file.vmid, kind=self.file.kind
+            )
             self._stack.push_async_callback(free_if_unreferenced, self.host, copy)
             return copy, ""
         await self.storages.delete_snapshot(volid, SNAPSHOT)

@@ -7,7 +7,6 @@ from contextlib import aclosing
 from typing import Any
 
 from agent.guests.context import OperationContext
-from agent.guests.inventory import GuestKind
 from agent.storage import Storages
 from agent.tasks.inline import InlineHandle
 
@@ -22,7 +21,7 @@ from .vm_files.sessions import VmFiles
 
 async def list_files(context: OperationContext, vms: VmFiles, archive: str, path: bytes) -> Any:
     """Return the rows of `tar_stream.list_directory`."""
-    if archives.guest_kind(archive) is GuestKind.vm:
+    if archives.archive_name(archive).type == "qemu":
         return json.loads(b"".join([data async for data in vms.request(archive, "list", path)]))
     storages, name = await context.storages(), os.fsdecode(path)
     async with workspace(InlineHandle(), await default_tmpdir(context)) as space:
@@ -35,7 +34,7 @@ async def download(context: OperationContext, vms: VmFiles, archive: str, path: 
     """Yield a file, or a directory as a tar archive."""
     storages, name = await context.storages(), os.fsdecode(path)
     async with workspace(InlineHandle(), await default_tmpdir(context)) as space:
-        if archives.guest_kind(archive) is GuestKind.vm:
+        if archives.archive_name(archive).type == "qemu":
             source = vms.request(archive, "download", path)
         elif (tree := await open_tree(storages, space, archive)) is None:
             source = archives.extract(space, await _tar(storages, space, archive), name)

@@ -13,7 +13,7 @@ from kvorum.errors import KvorumError, NotFound, TaskFailed
 from kvorum.ids import Vmid
 
 from .defaults import load_defaults
-from .jobs import DueRun
+from .jobs import DueRun, still_active
 from .report import Report
 from .results import Status
 from .vzdump import BackupContext, BackupRun, selected_guests
@@ -68,23 +68,26 @@ class JobRunner:
         self._context, self._tasks, self._online = context, tasks, online
         self._latest: dict[str, str] = {}
 
-    async def start(self, due: DueRun) -> None:
-        """Start this node's task, if it has anything to do or report. A skipped run becomes a failed task."""
+    async def start(self, due: DueRun) -> str | None:
+        """Start and return this node's task, if it has anything to do or report. A skipped run becomes a failed task."""
         plan = await self._plan(due)
         if due.is_missed:
             when = f"{datetime.fromtimestamp(due.time_s).astimezone():%F %R}"
             if plan.has_work:
                 self._skip(due, plan.vmids, f"the run of {when} was missed: the node was down or had no quorum")
         elif plan.has_work and self._is_running(due.job):
+            if due.user:
+                raise still_active(due)
             # The guests keep their results, because the previous run is still backing them up.
             guests = f" for {', '.join(map(str, plan.vmids))}" if plan.vmids else ""
             self._skip(due, [], f"the run was skipped{guests}: the previous one is still active")
         elif plan != RunPlan():
-            upid = self._tasks.start(
-                "vzdump", "", "root@pam", partial(self._run, due, plan), vmids=[*plan.vmids, *plan.stranded]
-            )
+            work = partial(self._run, due, plan)
+            upid = self._tasks.start("vzdump", "", due.user or "root@pam", work, vmids=[*plan.vmids, *plan.stranded])
             if plan.has_work:
                 self._latest[due.job] = upid
+            return upid
+        return None
 
     async def _plan(self, due: DueRun) -> RunPlan:
         host, online = self._context.host, await self._online()
@@ -104,7 +107,9 @@ class JobRunner:
 
     def _report(self, due: DueRun, handle: TaskHandle, vmids: list[Vmid]) -> Report:
         handle.log(f"backup job {due.job}")
-        return Report(self._context.host, self._context.notify, handle.upid, [*vmids], due.job, due.time_s)
+        storage = "" if isinstance(due.options, Problem) else due.options.get("storage", "")
+        context = self._context
+        return Report(context.host, context.notify, handle.upid, [*vmids], due.job, due.time_s, storage=storage)
 
     def _skip(self, due: DueRun, vmids: list[Vmid], reason: str) -> None:
         async def work(handle: TaskHandle) -> None:

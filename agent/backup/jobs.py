@@ -32,7 +32,7 @@ from kvorum.config.backup import (
 from kvorum.config.calendar import parse_schedule
 from kvorum.config.problems import Problem
 from kvorum.config.sections import Section, SectionConfig
-from kvorum.errors import AlreadyExists, InvalidInput, KvorumError, NotFound
+from kvorum.errors import AlreadyExists, InvalidInput, KvorumError, NotFound, Refused
 
 from .restore_test import RESULTS
 from .results import GUESTS, path_of
@@ -107,6 +107,12 @@ class DueRun:
     # The node did not see the run in time, and the job has no `repeat-missed`.
     is_missed: bool = False
     type: str = JOB_TYPE
+    # Who asked for the run. Empty for the schedule.
+    user: str = ""
+
+
+def still_active(due: DueRun) -> Refused:
+    return Refused(f"job {due.job} is already running", remedy="wait for its task")
 
 
 class Postponed(Exception):
@@ -133,7 +139,7 @@ def _schedule_of(options: BackupOptions | Problem) -> str:
 class Scheduler:
     """Calls `start` for each due run, also for jobs of other nodes."""
 
-    def __init__(self, context: OperationContext, path: Path, start: Callable[[DueRun], Awaitable[None]]) -> None:
+    def __init__(self, context: OperationContext, path: Path, start: Callable[[DueRun], Awaitable[object]]) -> None:
         self._host, self._path, self._start = context, path, start
         self._state = _State()
         with suppress(OSError, msgspec.DecodeError):

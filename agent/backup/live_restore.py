@@ -8,12 +8,11 @@ import secrets
 from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, replace
-from functools import partial
 from pathlib import Path
 
 from agent.background import uninterrupted
 from agent.guests.context import OperationContext, resolve_data
-from agent.guests.disk_config import parse_disk
+from agent.guests.disk_config import UNFINISHED_KEY, parse_disk
 from agent.guests.disk_move import with_unused
 from agent.guests.disk_operations import block_jobs
 from agent.guests.inventory import GuestFile, GuestKind
@@ -29,7 +28,7 @@ from agent.store.ha_resources import IGNORED
 from agent.tasks import UndoStep, fail, warn
 from kvorum.config import GuestConfig
 from kvorum.config.options import is_enabled
-from kvorum.errors import CommandFailed, KvorumError, NotFound, Refused, TaskFailed, Unsupported
+from kvorum.errors import KvorumError, NotFound, Refused, TaskFailed, Unsupported
 from kvorum.ids import Vmid
 
 from .archives import Contents
@@ -66,12 +65,7 @@ async def _overlays(
     """Create an overlay for each key, from its device name and size. They work until the stack is closed."""
     qemu_user.make_socket_directory(SOCKETS)
     socket = SOCKETS / f"restore-{secrets.token_hex(8)}.nbd"
-    serve = partial(tree.images, socket, qemu_user.ids()[0])
-    try:
-        server = await stack.enter_async_context(serve(is_locked=True))
-    except CommandFailed as error:
-        server = await stack.enter_async_context(serve())
-        tree.space.handle.warn(f"cannot lock the repository, so a prune could interrupt this restore: {error.message}")
+    server = await stack.enter_async_context(tree.images(socket, qemu_user.ids()[0]))
     paths = {key: tree.space.path / f"{key}.qcow2" for key in sizes}
     for key, (device, size) in sizes.items():
         paths[key].touch(0o600)
@@ -83,9 +77,13 @@ async def _overlays(
 async def attach_overlays(
     stack: AsyncExitStack, tree: Tree, plan: RestorePlan, config: GuestConfig
 ) -> tuple[GuestConfig, RestorePlan]:
-    """Return a config whose disks are overlays, for a VM that is thrown away, and the plan for its other disks."""
+    """Return a config whose disks are overlays, for a VM that is thrown away, and the plan for its other disks.
+
+    Closing the stack raises CommandFailed if a read from the backup has failed.
+    """
     instant = [one for one in plan.disks if is_instant(one)]
-    _, paths = await _overlays(stack, tree, {one.disk.key: (one.device, one.size_bytes) for one in instant})
+    server, paths = await _overlays(stack, tree, {one.disk.key: (one.device, one.size_bytes) for one in instant})
+    stack.callback(server.check)
     for disk in (one.disk for one in instant):
         config = config.set(disk.key, disk.at(str(paths[disk.key])).render(format=None))
     tree.space.handle.log("the copy runs from the backup")
@@ -128,7 +126,7 @@ async def run(
         handle.undo(lambda: abandon(context, arguments), UndoStep(kind=ABANDON, arguments=arguments))
         context.backing_up.add(vmid)
         stack.callback(context.backing_up.discard, vmid)
-        interim = _with_old_volumes(stored, config).set("lock", _LOCK)
+        interim = _with_old_volumes(stored, config).set("lock", _LOCK).set(UNFINISHED_KEY, "1")
         file = await context.without_quota_limits().rewrite(stored, interim, reason="begin live restore")
         await start_now(context, handle, file, overlays=overlays)
         if (process := await find_process(context, file)) is None:
@@ -147,6 +145,8 @@ async def run(
             raise
         # The volumes are complete and in use, and the stored config names them. Nothing may undo that any more.
         handle.commit()
+        file = await context.own(vmid)
+        await context.change(file, lambda config: config.without(UNFINISHED_KEY), reason="finish live restore")
         handle.log(f"the disks are restored; if this task fails now, only 'kvorum vm unlock {vmid}' is missing")
     final = (await context.own(vmid)).config
     return Outcome(final.without("lock", *(f"unused{n}" for n in interim.numbered("unused"))), process, how)

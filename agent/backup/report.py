@@ -30,15 +30,18 @@ class Report:
     errors: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     written: list[Volid] = field(default_factory=list)
+    # Empty if it is not known.
+    storage: str = ""
 
     def recovery_step(self) -> UndoStep:
         """Return the step that reports the task if the agent stops before it has finished."""
         vmids = ",".join(map(str, self.pending))
         arguments = {"task": self.upid, "job": self.job, "time": str(self.time_s), "vmids": vmids}
-        return UndoStep(kind=REPORT_INTERRUPTED, arguments=arguments)
+        return UndoStep(kind=REPORT_INTERRUPTED, arguments={**arguments, "storage": self.storage})
 
     async def record_guest(self, vmid: Vmid, status: Status, message: str = "") -> None:
-        await results.record(self.host, path_of(GUESTS, vmid), Run(time.time(), status, message, self.upid, self.job))
+        run = Run(time.time(), status, message, self.upid, self.job, self.storage)
+        await results.record(self.host, path_of(GUESTS, vmid), run)
         if vmid in self.pending:
             self.pending.remove(vmid)
 
@@ -52,7 +55,7 @@ class Report:
         if notify_success or status is not Status.ok:
             await self.notify(self._notification(status))
         if self.job:
-            run = Run(self.time_s, status, "; ".join([*self.errors, *self.warnings]), self.upid)
+            run = Run(self.time_s, status, "; ".join([*self.errors, *self.warnings]), self.upid, storage=self.storage)
             await results.record(self.host, path_of(JOBS, self.job), run)
         for vmid in [*self.pending]:
             await self.record_guest(vmid, failure, cause)
@@ -76,6 +79,7 @@ class Report:
 
 async def report_interrupted(context: OperationContext, notify: Notify, arguments: Mapping[str, str]) -> None:
     report = Report(context, notify, arguments["task"], [], arguments["job"], float(arguments["time"]))
+    report.storage = arguments.get("storage", "")
     report.errors.append("the agent stopped during the backup")
     for vmid in map(int, filter(None, arguments["vmids"].split(","))):
         if results.decode((await load(context.store, path_of(GUESTS, vmid)))[0]).success_time_s < int(report.time_s):

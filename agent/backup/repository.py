@@ -1,10 +1,11 @@
-"""What every write to a backup storage needs: a clear error if it is full, and no stale restic lock afterwards."""
+"""What every use of a backup storage needs: a clear error if it is full, and restic locks that do not outlive it."""
 
 from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager, suppress
 
 from agent.background import uninterrupted
 from agent.guests.context import OperationContext
+from agent.storage import Storages
 from agent.storage.drivers.restic import ResticStorage
 from agent.tasks import TaskHandle
 from kvorum.errors import CommandFailed, KvorumError, QuotaExceeded
@@ -38,6 +39,18 @@ async def locking(handle: TaskHandle, *repositories: ResticStorage) -> AsyncIter
         for repository in repositories:
             await uninterrupted(repository.release_locks)
         raise
+
+
+@asynccontextmanager
+async def reading(handle: TaskHandle, storages: Storages, source: str) -> AsyncIterator[None]:
+    """Keep prunes away from a restic repository. `source` is a storage, a volume ID or a path."""
+    driver = None if source.startswith("/") else storages.driver(source.partition(":")[0])
+    if not isinstance(driver, ResticStorage):
+        yield
+        return
+    after_crash(handle, RELEASE_LOCKS, storage=driver.options.id)
+    async with driver.reading():
+        yield
 
 
 async def release_locks(context: OperationContext, arguments: Mapping[str, str]) -> None:

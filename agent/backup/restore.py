@@ -39,6 +39,7 @@ from . import archives, live_restore
 from .defaults import default_tmpdir
 from .fill import Filler, Target, allocate_target
 from .guest_config import RestorePlan, firewall_path, plan_restore, replaced_volumes
+from .repository import reading
 from .scratch import workspace
 
 REVERT_FIREWALL = "backup-revert-firewall"
@@ -93,6 +94,7 @@ async def restore_guest(
         if new:
             await new.write(handle, GuestConfig())
         space = await (overlays_until or scratch).enter_async_context(workspace(handle, await default_tmpdir(context)))
+        await (overlays_until or scratch).enter_async_context(reading(handle, storages, spec.archive))
         contents = await archives.inspect(storages, space, spec.archive)
         tag_rules = (await load_defaults(context.store)).tag_rules
         overrides = {key: tag_rules.stored(value) if key == "tags" else value for key, value in spec.overrides.items()}

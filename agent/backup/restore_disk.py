@@ -16,6 +16,7 @@ from . import archives
 from .defaults import default_tmpdir
 from .fill import Filler, Target, allocate_target
 from .guest_config import plan_restore
+from .repository import reading
 from .scratch import workspace
 
 
@@ -35,7 +36,7 @@ async def restore_disk(context: OperationContext, handle: TaskHandle, spec: Disk
     if (file := await context.own_unlocked(spec.vmid)).kind is not GuestKind.vm:
         raise Refused(f"guest {spec.vmid} is not a VM")
     # The VM's queue stays free meanwhile. If the VM has gone by the end, the volume is freed.
-    async with workspace(handle, await default_tmpdir(context)) as space:
+    async with workspace(handle, await default_tmpdir(context)) as space, reading(handle, storages, spec.archive):
         contents = await archives.inspect(storages, space, spec.archive)
         disks = {one.disk.key: one for one in plan_restore(contents, spec.storage, {}, None).disks}
         if spec.key not in disks:

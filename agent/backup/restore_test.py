@@ -116,9 +116,14 @@ async def run_test(
     except KvorumError as error:
         problem = error.message
     finally:
-        async with overlays:
+        try:
             await uninterrupted(subtask.roll_back)
             await uninterrupted(lambda: remove_copy(context, {"vmid": str(copy)}))
+        finally:
+            try:
+                await overlays.aclose()
+            except CommandFailed as error:
+                problem = f"the backup is unreadable: {error.message}"
 
     def record(content: bytes) -> tuple[None, bytes]:
         now_s = int(time.time())

@@ -32,8 +32,10 @@ class Run(msgspec.Struct, frozen=True):
     status: Status
     message: str = ""
     task: str = ""
-    # For a guest, the job whose schedule caused the run.
+    # For a guest, the job that caused the run.
     job: str = ""
+    # Empty if it is not known, as in results from before 0.4.0.
+    storage: str = ""
 
     @property
     def is_success(self) -> bool:
@@ -57,6 +59,8 @@ class History(msgspec.Struct, frozen=True):
         newest = sorted(runs.values(), key=lambda run: -run.time_s)
         # A slower node may still fail the latest success, so the one before it stays too.
         kept = {*newest[:3], *[run for run in newest if run.is_success][:2]}
+        # Backups to other storages must not push out a failure.
+        kept |= {run for run in {run.storage: run for run in reversed(newest)}.values() if run.storage}
         return History(runs=tuple(run for run in newest if run in kept))
 
 

@@ -16,7 +16,7 @@ from kvorum.errors import KvorumError, NotFound, TaskFailed
 from . import results
 from .copies import copy_backups
 from .job_runs import reporter
-from .jobs import DueRun
+from .jobs import DueRun, still_active
 from .results import JOBS, Run, Status, path_of
 from .verifications import verify_all
 
@@ -40,8 +40,8 @@ class StorageJobRunner:
         self._context, self._tasks, self._online = context, tasks, online
         self._latest: dict[str, str] = {}
 
-    async def start(self, due: DueRun) -> None:
-        """Start this node's task, if it has one. A run that cannot take place becomes a failed task."""
+    async def start(self, due: DueRun) -> str | None:
+        """Start and return this node's task, if it has one. A run that cannot take place becomes a failed task."""
         online, status, problem = await self._online(), Status.failed, str(due.options)
         nodes = []
         if not isinstance(due.options, Problem):
@@ -53,17 +53,20 @@ class StorageJobRunner:
             except NotFound as error:
                 problem = error.message
         if self._context.node() not in (nodes or [reporter(online)]):
-            return
+            return None
         if nodes and due.is_missed:
             status, problem = Status.skipped, "the run was missed: the node was down or had no quorum"
         elif nodes and self._is_running(due.job):
+            if due.user:
+                raise still_active(due)
             status, problem = Status.skipped, "the run was skipped: the previous one is still active"
         elif nodes:
             problem = ""
         task_type = "copybackups" if due.type == COPY_JOB else "verifybackups"
-        upid = self._tasks.start(task_type, "", "root@pam", partial(self._run, due, problem, status))
+        upid = self._tasks.start(task_type, "", due.user or "root@pam", partial(self._run, due, problem, status))
         if not problem:
             self._latest[due.job] = upid
+        return upid
 
     def _is_running(self, job: str) -> bool:
         with suppress(KeyError, NotFound):

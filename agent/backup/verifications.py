@@ -4,25 +4,28 @@ The results are in the cluster store, because a backup storage may be read-only 
 """
 
 import time
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
-from functools import partial
+from dataclasses import dataclass, replace
 
 import msgspec
 
 from agent.guests.context import OperationContext
 from agent.storage import Storages
 from agent.storage.driver import Verification, VolumeInfo
+from agent.storage.drivers import restic_repair
+from agent.storage.drivers.pbs import PbsStorage
 from agent.storage.drivers.restic import ResticStorage
+from agent.storage.naming import Content
 from agent.store.edit import change, load
 from agent.tasks import TaskHandle, warn
 from kvorum.backup_names import parse_backup_name
-from kvorum.errors import CommandFailed, KvorumError, NotFound
+from kvorum.errors import CommandFailed, KvorumError, NotFound, Refused
 from kvorum.ids import Volid, parse_volid
 from kvorum.upid import Upid
 
 from .archives import verify
+from .repository import reading
 from .results import path_of
 from .scratch import workspace
 
@@ -35,6 +38,24 @@ class Results(msgspec.Struct, frozen=True):
     version: int = 1
     # By volume ID.
     backups: dict[str, Verification] = {}
+
+
+@dataclass(frozen=True, slots=True)
+class Suspicion(Verification):
+    """Stands for the result of an unread backup that may share damaged data. The task is the one that found the damage."""
+
+    @property
+    def state(self) -> str:
+        return "suspect"
+
+
+def state_of(volume: VolumeInfo) -> str:
+    """Return ok, failed or suspect, or an empty string if nothing is known."""
+    return volume.verification.state if volume.verification else ""
+
+
+def is_trusted(volume: VolumeInfo) -> bool:
+    return state_of(volume) in ("", "ok")
 
 
 def _decode(content: bytes) -> Results:
@@ -65,92 +86,104 @@ async def verify_all(
     Backups that have passed within `outdated_days` are skipped.
     """
     storages = await context.storages()
-    listed = []
-    if not archive.startswith("/"):
-        listed = [*await storages.list(parse_volid(archive, field="archive")[0] if archive else storage, "backup")]
-    backups = [one for one in await with_results(context, storages, listed) if parse_backup_name(one.volid)]
+    async with reading(handle, storages, archive or storage):
+        listed = []
+        if not archive.startswith("/"):
+            storage = parse_volid(archive, field="archive")[0] if archive else storage
+            listed = await list_backups(context, storages, storage)
+        if archive:
+            failures = await read_each(context, handle, listed, [archive])
+        else:
+            await _drop_removed(context, storages, storage, listed)
+            failures = await _verify_storage(context, handle, storage, listed, outdated_days)
+    # Data that a repair has dropped is not reused, so a backup that goes on failing is no new damage.
+    if failures.keys() & {one.volid for one in listed if state_of(one) != "failed"}:
+        await record_damage(context, storages, storage, handle.upid)
+    if failures:
+        first = min(failures)
+        raise CommandFailed(f"verification failed for {len(failures)} backup(s): {first}: {failures[first]}")
+
+
+async def _verify_storage(
+    context: OperationContext, handle: TaskHandle, storage: str, listed: Sequence[VolumeInfo], outdated_days: int
+) -> dict[str, str]:
+    storages = await context.storages()
+    backups = [one for one in listed if parse_backup_name(one.volid)]
     since_s = time.time() - outdated_days * 86_400
-    chosen = [archive] if archive else [one.volid for one in backups if not _has_passed(one.verification, since_s)]
-
-    async def record(archives: Iterable[str], *, is_ok: bool) -> None:
-        await _record(context, storages, listed, dict.fromkeys(archives, Verification(is_ok, handle.upid)))
-
-    driver = None if archive.startswith("/") else storages.driver(archive.partition(":")[0] or storage)
-    repository_error = ""
-    if not archive:
-        await _drop_removed(context, storages, storage, listed)
-    if not archive and isinstance(driver, ResticStorage):
+    chosen = [one.volid for one in backups if not _has_passed(one.verification, since_s)]
+    check = restic_repair.Check("")
+    if isinstance(driver := storages.driver(storage), ResticStorage):
         # Reading the whole repository is less work than reading several backups of one guest, which share most data.
         guests = {name.group for one in chosen if (name := parse_backup_name(one))}
         if backups and (not outdated_days or len(chosen) > len(guests) or await is_damaged(context, storages, storage)):
             handle.log(f"verifying the repository with its {len(backups)} backup(s)")
-            if not (repository_error := await _twice(driver.verify)):
-                await record([one.volid for one in backups], is_ok=True)
-                await _record_repository(context, storages, storage, None)
-                return
-            handle.log(f"{repository_error}; reading each backup to find the damaged ones")
             chosen = [one.volid for one in backups]
-    failures = []
-    for one in chosen:
-        if not (
-            error := await _twice(
-                partial(_read, storages, handle, one), tries=2 if isinstance(driver, ResticStorage) else 1
-            )
-        ):
-            handle.log(f"{one}: OK")
-        elif not archive and one not in {volume.volid for volume in await storages.list(storage, "backup")}:
-            handle.log(f"{one} was removed meanwhile")
-            continue
-        else:
-            failures.append(f"{one}: {error}")
-            handle.log(failures[-1])
-        await record([one], is_ok=not error)
-    is_listed = not archive or archive in {one.volid for one in listed}
-    if isinstance(driver, ResticStorage) and (failures or repository_error) and is_listed:
-        await _record_repository(context, storages, driver.options.id, Verification(False, handle.upid))
-    if failures:
-        raise CommandFailed(f"verification failed for {len(failures)} backup(s): {failures[0]}")
-    if repository_error:
-        raise CommandFailed(
-            f"all backups are intact, but new ones may use the repository's damaged data: {repository_error}"
-        )
+            if not (check := await restic_repair.check(driver)).error:
+                await record(context, listed, chosen, Verification(True, handle.upid))
+                await clear_damage(context, storages, storage)
+                return {}
+            handle.log(f"{check.error}; reading each backup to find the damaged ones")
+    failures = await read_each(context, handle, listed, chosen)
+    if check.packs or (check.error and not failures):
+        await record_damage(context, storages, storage, handle.upid)
+    if check.error and not failures:
+        raise CommandFailed(f"all backups are intact, but the repository has damaged data: {check.error}")
     handle.log(f"verified {len(chosen)} backup(s)")
+    return failures
 
 
-async def _read(storages: Storages, handle: TaskHandle, archive: str) -> None:
-    async with workspace(handle) as space:
-        await verify(storages, space, archive)
+async def read_each(
+    context: OperationContext, handle: TaskHandle, listed: Sequence[VolumeInfo], archives: Iterable[str]
+) -> dict[str, str]:
+    """Read backups, record the results and return the errors. `listed` has all backups of their storage."""
+    storages = await context.storages()
+    failures = {}
+    for archive in archives:
+        try:
+            async with workspace(handle) as space:
+                await verify(storages, space, archive)
+            handle.log(f"{archive}: OK")
+        except KvorumError as error:
+            # This raises if the storage itself has become unavailable, which says nothing about the backup.
+            if any(one.volid == archive for one in listed) and not await storages.exists(Volid(archive)):
+                handle.log(f"{archive} was removed meanwhile")
+                continue
+            failures[archive] = error.message
+            handle.log(f"{archive}: {error.message}")
+        await record(context, listed, [archive], Verification(archive not in failures, handle.upid))
+    return failures
 
 
-async def _twice(check: Callable[[], Awaitable[object]], tries: int = 2) -> str:
-    """Return a check's error, or an empty string. A prune makes a restic check fail once, because that takes no lock."""
-    try:
-        await check()
-    except KvorumError as error:
-        return await _twice(check, tries - 1) if tries > 1 else error.message
-    return ""
+async def _damage(context: OperationContext, storages: Storages, storage: str) -> Verification | None:
+    content, _ = await load(context.store, path_of(_place(context, storages, storage), REPOSITORY))
+    return next(iter(_decode(content).backups.values()), None)
 
 
 async def is_damaged(context: OperationContext, storages: Storages, storage: str) -> bool:
-    """Return whether a restic repository has had a failure since its last complete check."""
-    return bool(
-        _decode((await load(context.store, path_of(_place(context, storages, storage), REPOSITORY)))[0]).backups
-    )
+    """Return whether a restic repository has had a failure since its last repair or complete check."""
+    return await _damage(context, storages, storage) is not None
 
 
-async def _record_repository(
-    context: OperationContext, storages: Storages, storage: str, failure: Verification | None
-) -> None:
+async def record_damage(context: OperationContext, storages: Storages, storage: str, upid: str) -> None:
     """Record a failure that outlasts the damaged backups: restic reuses data in its index without reading it."""
-    if failure or await is_damaged(context, storages, storage):
-        new = {f"{storage}:{REPOSITORY}": failure} if failure else {}
+    if isinstance(storages.driver(storage), ResticStorage) and not await is_damaged(context, storages, storage):
+        new = {f"{storage}:{REPOSITORY}": Verification(False, upid)}
         await _merge(context, path_of(_place(context, storages, storage), REPOSITORY), new, new)
 
 
-def _has_passed(result: Verification | None, since_s: float) -> bool:
+async def clear_damage(context: OperationContext, storages: Storages, storage: str) -> None:
+    if await is_damaged(context, storages, storage):
+        await _merge(context, path_of(_place(context, storages, storage), REPOSITORY), (), {})
+
+
+def _start_s(result: Verification) -> float:
     with suppress(KvorumError):
-        return result is not None and result.is_ok and Upid.parse(result.upid).start_time_s > since_s
-    return False
+        return Upid.parse(result.upid).start_time_s
+    return 0.0
+
+
+def _has_passed(result: Verification | None, since_s: float) -> bool:
+    return result is not None and result.is_ok and _start_s(result) > since_s
 
 
 async def _drop_removed(
@@ -190,10 +223,19 @@ async def load_failures(context: OperationContext) -> list[tuple[str, Volid, str
     return []
 
 
-async def _record(
-    context: OperationContext, storages: Storages, listed: Sequence[VolumeInfo], new: Mapping[str, Verification]
+def failed_names(files: Mapping[str, bytes], storage: str) -> set[str]:
+    """Return the names of a storage's failed backups, according to a copy of the cluster store's files."""
+    results = (_decode(content).backups for path, content in files.items() if path.startswith(f"{VERIFIED}/"))
+    failed = (volid.partition(":") for backups in results for volid, result in backups.items() if not result.is_ok)
+    return {name for place, _, name in failed if place == storage}
+
+
+async def record(
+    context: OperationContext, listed: Sequence[VolumeInfo], archives: Iterable[str], result: Verification
 ) -> None:
-    """Store results, and drop those of the same guests' backups that are no longer `listed`. A failure is a warning."""
+    """Store a result, and drop those of the same guests' backups that are no longer `listed`. A failure is a warning."""
+    storages = await context.storages()
+    new = dict.fromkeys(archives, result)
     for path, volids in _by_path(context, storages, listed).items():
         if not new.keys().isdisjoint(volids):
             try:
@@ -213,13 +255,51 @@ async def _merge(context: OperationContext, path: str, kept: Collection[str], ne
 async def with_results(
     context: OperationContext, storages: Storages, volumes: Sequence[VolumeInfo]
 ) -> list[VolumeInfo]:
-    """Add the recorded results to the backups. A failure that the storage itself reports takes precedence."""
+    """Add the recorded results to backups of one storage. A failure that the storage itself reports takes precedence."""
     results: dict[str, Verification] = {}
-    for path in _by_path(context, storages, volumes):
-        results |= _decode((await load(context.store, path))[0]).backups
+    paths = _by_path(context, storages, volumes)
+    damage = await _damage(context, storages, volumes[0].volid.partition(":")[0]) if paths else None
+    for path, volids in paths.items():
+        own = _decode((await load(context.store, path))[0]).backups
+        if damage:
+            has_failure = not all(one.is_ok for one in own.values())
+            suspects = (one for one in volids if has_failure or _is_since(one, _start_s(damage)))
+            results |= dict.fromkeys(suspects, Suspicion(False, damage.upid))
+        results |= own
     return [
         replace(one, verification=results[one.volid])
         if one.volid in results and (one.verification is None or one.verification.is_ok)
         else one
         for one in volumes
     ]
+
+
+def _is_since(volid: str, time_s: float) -> bool:
+    name = parse_backup_name(volid)
+    return name is not None and name.time is not None and name.time.timestamp() >= time_s
+
+
+async def list_backups(context: OperationContext, storages: Storages, storage: str) -> list[VolumeInfo]:
+    return await with_results(context, storages, await storages.list(storage, "backup"))
+
+
+async def distrusted(context: OperationContext, storages: Storages, volids: Iterable[Volid]) -> dict[Volid, str]:
+    """Return the state of those backups of one storage that are recorded as failed or suspect. This reads no storage."""
+    known = await with_results(context, storages, [VolumeInfo(one, Content.backup, "", 0, 0) for one in volids])
+    return {one.volid: state_of(one) for one in known if not is_trusted(one)}
+
+
+async def require_trusted(context: OperationContext, archive: str) -> None:
+    """Raise Refused if a backup has failed verification or is suspect."""
+    if archive.startswith("/"):
+        return
+    storages = await context.storages()
+    volid = Volid(archive)
+    state = (await distrusted(context, storages, [volid])).get(volid, "")
+    if not state and isinstance(storages.driver(parse_volid(archive, field="archive")[0]), PbsStorage):
+        state = state_of(await storages.describe(volid))
+    if state in ("failed", "suspect"):
+        problem = "has failed verification" if state == "failed" else "may share data with a damaged backup"
+        raise Refused(
+            f"{archive} {problem}", remedy="restore another backup, verify this one, or try it with 'allow-damaged'"
+        )

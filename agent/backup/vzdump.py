@@ -12,6 +12,7 @@ from agent.guests.context import OperationContext
 from agent.guests.inventory import GuestFile
 from agent.host.commands import run
 from agent.storage import Storages
+from agent.storage.drivers.restic import ResticStorage
 from agent.store.edit import load
 from agent.tasks import TaskHandle
 from kvorum.config.backup import SELECTORS, BackupOptions, render_notes
@@ -20,11 +21,12 @@ from kvorum.config.user_cfg import USER_CFG, UserConfig
 from kvorum.errors import KvorumError, Locked, NotFound, Refused, TaskFailed
 from kvorum.ids import Vmid, Volid
 
-from . import archives, cluster_config, prune, restore_test, verifications
+from . import archives, cluster_config, prune, repair, restore_test, verifications
 from .defaults import Defaults
 from .dump import GuestBackup, PoweredOffError
 from .guest_log import GuestLog
 from .report import Notify, Report
+from .repository import reading
 from .results import Status
 from .scratch import workspace
 
@@ -64,8 +66,8 @@ class BackupRun:
     defaults: Defaults
     # Its pending guests are the ones to back up.
     report: Report
-    # The repository stayed locked for one guest's prune, so the others do not wait as well.
-    _is_locked: bool = False
+    # New backups to restic, whose groups are pruned together at the end.
+    _unpruned: list[Volid] = field(default_factory=list)
 
     @cached_property
     def options(self) -> BackupOptions:
@@ -74,6 +76,7 @@ class BackupRun:
     async def run(self) -> None:
         """Back up the guests. One failure does not stop the others, but fails the task."""
         report = self.report
+        report.storage = self.options["storage"]
         self.handle.leave(report.recovery_step())
         for warning in (*self.defaults.warnings, *self.options.warnings().values()):
             self.handle.warn(warning)
@@ -120,18 +123,57 @@ class BackupRun:
         try:
             await self._hook("job-init")
             await self._hook("job-start")
+            is_repaired = await self._repair()
             if self.options.flag("cluster-config"):
                 await self._attempt("cluster configuration", self._back_up_config())
             for vmid in vmids:
                 log = GuestLog(self.handle, vmid)
                 if error := await self._attempt(f"guest {vmid}", self._back_up_or_follow(vmid, log), log):
                     await self.report.record_guest(vmid, Status.failed, error)
+            if self._unpruned:
+                await self._recheck(is_repaired=is_repaired)
+                await self._prune(self._unpruned)
             await self._hook("job-end")
         except BaseException:
             await self._abort_hook(self._hook("job-abort"))
             raise
         finally:
             lock.release()
+
+    def _warn(self, text: str) -> None:
+        self.handle.warn(text)
+        self.report.warnings.append(text)
+
+    async def _repair(self) -> bool:
+        """Repair the storage if it is a damaged restic repository, and return whether it was."""
+        host = self.context.host
+        storages = await host.storages()
+        storage = self.options["storage"]
+        if storage not in storages.ids() or not await verifications.is_damaged(host, storages, storage):
+            return False
+        if problem := await repair.drop_damage(host, self.handle, storage):
+            self._warn(problem)
+        return not problem
+
+    async def _recheck(self, *, is_repaired: bool) -> None:
+        try:
+            damaged = await repair.recheck(self.context.host, self.handle, self.options["storage"])
+        except KvorumError as error:
+            self.handle.warn(f"cannot check the damaged backups: {error.message}")
+            return
+        if damaged and is_repaired:
+            self._warn(
+                f"the repository is repaired, but {len(damaged)} backup(s) still lack data, such as {damaged[0]}"
+            )
+
+    async def _require_intact(self, storages: Storages, volid: Volid) -> None:
+        """Read a new backup back if its repository has damaged data, which it may have reused."""
+        host = self.context.host
+        if await verifications.is_damaged(host, storages, storage := self.options["storage"]):
+            async with reading(self.handle, storages, storage):
+                listed = await storages.list(storage, "backup")
+                if failures := await verifications.read_each(host, self.handle, listed, [volid]):
+                    raise TaskFailed(f"{volid} uses damaged data of its repository: {failures[volid]}")
 
     async def _back_up_or_follow(self, vmid: Vmid, log: GuestLog) -> None:
         host = self.context.host
@@ -152,11 +194,6 @@ class BackupRun:
         log.start(kind, file.display_name, options["mode"])
         storages = await host.storages()
         volid = await archives.new_volid(storages, options, f"{kind}-{file.vmid}")
-        if await verifications.is_damaged(host, storages, options["storage"]):
-            self.handle.warn(
-                text := f"storage {options['storage']} failed verification, so this backup may be damaged too"
-            )
-            self.report.warnings = [*dict.fromkeys([*self.report.warnings, text])]
         env = {"VMTYPE": kind, "HOSTNAME": file.display_name, "TARGET": _path(storages, volid) or volid}
         hook = partial(self._hook, arguments=(options["mode"], str(file.vmid)), env=env)
 
@@ -221,23 +258,30 @@ class BackupRun:
         await self._finish(storages, volid)
 
     async def _finish(self, storages: Storages, volid: Volid) -> None:
-        """Record a successful backup and prune its group."""
+        """Record a successful backup, and prune its group unless that has to wait for other nodes."""
+        await self._require_intact(storages, volid)
         self.report.written.append(volid)
         self.handle.log(f"finished {volid}")
-        storage, group = self.options["storage"], archives.archive_name(volid).group
+        if isinstance(storages.driver(self.options["storage"]), ResticStorage):
+            self._unpruned.append(volid)
+        else:
+            await self._prune([volid])
+
+    async def _prune(self, new: Sequence[Volid]) -> None:
+        """Prune the groups of new backups."""
+        host = self.context.host
+        storage = self.options["storage"]
+        groups = {archives.archive_name(volid).group for volid in new}
         try:
-            retention = self.defaults.retention(self.requested, storages)
+            retention = self.defaults.retention(self.requested, await host.storages())
             if self.options.flag("remove") and parse_retention(retention):
-                marks = await prune.plan(storages, storage, retention, lambda name: name.group == group)
-                # After a clock change, the new backup may not have the latest time.
-                marks.pop(volid, None)
-                if "remove" in marks.values() and self._is_locked:
-                    self.handle.warn("older backups are not pruned, because the repository is in use")
-                elif "remove" in marks.values():
-                    await prune.remove(self.context.host, self.handle, storage, marks)
+                marks = await prune.plan(host, storage, retention, lambda name: name.group in groups)
+                # After a clock change, a new backup may not have the latest time.
+                marks = {volid: mark for volid, mark in marks.items() if volid not in new}
+                if "remove" in marks.values():
+                    await prune.remove(host, self.handle, storage, marks)
         except KvorumError as error:
-            self._is_locked |= "already locked" in error.message
-            self.handle.warn(f"cannot prune older backups: {error.message}")
+            self.handle.warn(f"cannot prune older backups: {_describe(error)}")
 
     def _notes(self, name: str = "", vmid: str = "") -> str:
         values = {

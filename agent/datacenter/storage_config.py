@@ -14,13 +14,14 @@ from agent.guests.volume_cleanup import disconnect
 from agent.guests.volume_references import format_uses, uses_of_storage
 from agent.storage import mounts
 from agent.storage.config import LOCAL, implies_local, read_config
-from agent.storage.environment import Environment
 from agent.storage.manager import PATH, Storages
 from agent.storage.schema import change_section, make_section, secret_changes, secret_options
 from agent.store import edit as store_edit
 from kvorum.config import Section, SectionConfig
 from kvorum.config.user_cfg import USER_CFG, UserConfig
-from kvorum.errors import AlreadyExists, ConfigError, InvalidInput, KvorumError, NotFound, Refused
+from kvorum.errors import AlreadyExists, ConfigError, InvalidInput, NotFound, Refused
+
+from .storage_probe import Secrets, try_change, try_new
 
 Edit = Callable[[SectionConfig], tuple[Section, SectionConfig]]
 
@@ -33,23 +34,26 @@ async def load(context: OperationContext) -> tuple[SectionConfig, int]:
 
 async def add_storage(context: OperationContext, id_: str, type_: str, options: Mapping[str, str]) -> Section:
     """Add a storage. Raises AlreadyExists, or Refused if it is enabled on this node but unusable."""
-    edit = await prepare_add(context, id_, type_, options, with_secrets=True)
+    edit, secrets = await _prepare_add(context, id_, type_, options)
     section = await _change(context, edit, reason=f"storage: add {id_}")
-    await _store_secrets(context, secret_changes(section, options))
+    await _store_secrets(context, secrets)
     return section
 
 
-async def prepare_add(
-    context: OperationContext, id_: str, type_: str, options: Mapping[str, str], *, with_secrets: bool = False
-) -> Edit:
-    """Check that a new storage is usable and return the edit that adds it.
+async def prepare_add(context: OperationContext, id_: str, type_: str, options: Mapping[str, str]) -> Edit:
+    """Check that a new storage without secrets is usable and return the edit that adds it.
 
     Raises as `add_storage` does; the edit itself can also raise AlreadyExists.
     """
-    section = _with_mount_point(make_section(id_, type_, options))
-    secrets = secret_changes(section, options)
-    if secrets and not with_secrets:
+    if secret_changes(make_section(id_, type_, options), options):
         raise _secrets_in_batch()
+    return (await _prepare_add(context, id_, type_, options))[0]
+
+
+async def _prepare_add(
+    context: OperationContext, id_: str, type_: str, options: Mapping[str, str]
+) -> tuple[Edit, Secrets]:
+    section = _with_mount_point(make_section(id_, type_, options))
 
     def edit(config: SectionConfig) -> tuple[Section, SectionConfig]:
         if config.find(id_) is not None:
@@ -59,9 +63,7 @@ async def prepare_add(
     # Check for a duplicate first, because probing the storage creates its directory.
     _, drafted = edit(SectionConfig.load((await store_edit.load(context.store, PATH))[0], PATH))
     await _require_nodes(context, section)
-    await _probe(context, drafted, id_, secrets)
-
-    return edit
+    return edit, await try_new(context, drafted, section, options)
 
 
 async def update_storage(
@@ -73,21 +75,24 @@ async def update_storage(
     expected_version: int = 0,
 ) -> Section:
     """Update a storage's options. Raises Refused if guests would lose access to volumes, or StaleVersion."""
-    edit = await prepare_update(context, id_, options, delete_keys, with_secrets=True)
+    edit, secrets = await _prepare_update(context, id_, options, delete_keys)
     section = await _change(context, edit, reason=f"storage: change {id_}", expected_version=expected_version)
-    await _store_secrets(context, secret_changes(section, options, delete_keys))
+    await _store_secrets(context, secrets)
     return section
 
 
 async def prepare_update(
-    context: OperationContext,
-    id_: str,
-    options: Mapping[str, str],
-    delete_keys: Sequence[str] = (),
-    *,
-    with_secrets: bool = False,
+    context: OperationContext, id_: str, options: Mapping[str, str], delete_keys: Sequence[str] = ()
 ) -> Edit:
-    """Return the edit that updates a storage. Raises as `update_storage` does."""
+    """Return the edit that updates a storage, apart from its secrets. Raises as `update_storage` does."""
+    if secret_changes(find((await load(context))[0], id_), options, delete_keys):
+        raise _secrets_in_batch()
+    return (await _prepare_update(context, id_, options, delete_keys))[0]
+
+
+async def _prepare_update(
+    context: OperationContext, id_: str, options: Mapping[str, str], delete_keys: Sequence[str]
+) -> tuple[Edit, Secrets]:
     guests = await context.inventory.all(linearizable=True)
 
     def edit(config: SectionConfig) -> tuple[Section, SectionConfig]:
@@ -104,11 +109,10 @@ async def prepare_update(
                 )
         return section, config.with_section(section)
 
-    config, _ = await load(context)
-    if secret_changes(find(config, id_), options, delete_keys) and not with_secrets:
-        raise _secrets_in_batch()
-    await _require_nodes(context, change_section(find(config, id_), options, tuple(delete_keys)))
-    return edit
+    stored = find((await load(context))[0], id_)
+    changed = change_section(stored, options, tuple(delete_keys))
+    await _require_nodes(context, changed)
+    return edit, await try_change(context, stored, changed, options, delete_keys)
 
 
 async def remove_storage(context: OperationContext, id_: str, *, is_forced: bool = False) -> None:
@@ -192,23 +196,6 @@ async def _store_secrets(context: OperationContext, secrets: Mapping[str, bytes 
                 await context.store.delete(path, reason="storage: remove a secret")
         else:
             await context.store.write(path, content, parents=True, reason="storage: set a secret")
-
-
-async def _probe(
-    context: OperationContext, config: SectionConfig, id_: str, secrets: Mapping[str, bytes | None]
-) -> None:
-    """Probe the storage on this node, so that a wrong setting is reported before a guest needs it."""
-
-    async def read_secret(path: str) -> bytes | None:
-        return secrets.get(path) or (await store_edit.load(context.store, path))[0] or None
-
-    drafted = Storages.parse(config.to_bytes(), context.node(), Environment(read_secret=read_secret))
-    if id_ not in drafted.ids():
-        return
-    try:
-        await drafted.status(id_)
-    except KvorumError as error:
-        raise Refused(f"cannot be used on node {context.node()}: {error.message}", remedy=error.remedy) from error
 
 
 async def _remove_permissions(context: OperationContext, id_: str) -> None:

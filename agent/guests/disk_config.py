@@ -13,6 +13,8 @@ from kvorum.ids import Vmid, Volid, parse_volid
 
 from .inventory import GuestKind
 
+# In the config of a VM while a live restore fills its disks.
+UNFINISHED_KEY = "restoring"
 _NO_VOLUME = frozenset(("none", "cdrom", ""))
 _COMMON_CONTENT = ("iso/", "vztmpl/", "import/", "snippets/", "backup/")
 

@@ -25,6 +25,8 @@ class Job:
     schedule: Schedule
     vmids: Sequence[int]
     history: History
+    # Empty for the default storage.
+    storage: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +50,12 @@ def overdue_at(schedule: Schedule, last_s: float) -> float:
 
 def assess(jobs: Sequence[Job], guests: Mapping[int, Guest], now_s: float) -> tuple[list[Finding], float]:
     """Return the problems, and the Unix time at which the next backup becomes overdue."""
-    found = {vmid: failed for vmid, guest in guests.items() if (failed := _failed_guest(vmid, guest))}
+    selecting: dict[int, list[Job]] = {}
+    for job in jobs:
+        for vmid in job.vmids:
+            selecting.setdefault(vmid, []).append(job)
+    failures = {vmid: _open_failures(guest.history, selecting.get(vmid, ())) for vmid, guest in guests.items()}
+    found = {vmid: _failed_guest(vmid, guests[vmid], runs) for vmid, runs in failures.items() if runs}
     next_s = math.inf
     for job in jobs:
         starts = sorted((_counted_from(guests[vmid], job), vmid) for vmid in job.vmids if vmid not in found)
@@ -58,7 +65,7 @@ def assess(jobs: Sequence[Job], guests: Mapping[int, Guest], now_s: float) -> tu
         found |= {vmid: _overdue(vmid, guests[vmid], job) for _, vmid in starts[:late]}
         if late < len(starts):
             next_s = min(next_s, deadline(starts[late][0]))
-    return [*found.values(), *filter(None, (_failed_job(job, guests) for job in jobs))], next_s
+    return [*found.values(), *filter(None, (_failed_job(job, guests, failures) for job in jobs))], next_s
 
 
 def figures(guests: Mapping[int, Guest], total: int) -> dict[str, int]:
@@ -82,6 +89,27 @@ def _failures(history: History) -> list[Run]:
     return [*takewhile(lambda run: not run.is_success, history.runs)]
 
 
+def _is_same_storage(one: Run, other: Run) -> bool:
+    return one.storage == other.storage or not (one.storage and other.storage)
+
+
+def _open_failures(history: History, jobs: Sequence[Job]) -> list[Run]:
+    """Return a guest's failures, newest first, without a later success to the same storage or of the same job.
+
+    Any success ends a failure on a storage that none of the guest's jobs uses, because nothing would repeat that backup.
+    """
+
+    def ends(success: Run, failure: Run) -> bool:
+        is_needed = any(job.id == failure.job or job.storage == failure.storage for job in jobs)
+        return _is_same_storage(success, failure) or bool(failure.job and failure.job == success.job) or not is_needed
+
+    return [
+        run
+        for index, run in enumerate(history.runs)
+        if not run.is_success and not any(later.is_success and ends(later, run) for later in history.runs[:index])
+    ]
+
+
 def _failed(kind: str, key: str, subject: str, *, cause: str, remedy: str, failures: Sequence[Run]) -> Finding:
     last = failures[0]
     return Finding(
@@ -99,39 +127,39 @@ def _failed(kind: str, key: str, subject: str, *, cause: str, remedy: str, failu
     )
 
 
-def _failed_guest(vmid: int, guest: Guest) -> Finding | None:
-    if not (failures := _failures(guest.history)):
-        return None
+def _failed_guest(vmid: int, guest: Guest, failures: Sequence[Run]) -> Finding:
     cause = f"the last backup of {guest_label(guest.kind, vmid).replace('Container', 'container')}"
-    remedy = "Remove the cause and back the guest up again."
+    if failures[0] != guest.history.runs[0]:
+        cause += f" to {failures[0].storage}"
+    remedy = "Remove the cause and back the guest up again, to the same storage."
     return _failed("backup-failed", str(vmid), f"guests/{vmid}", cause=cause, remedy=remedy, failures=failures)
 
 
-def _failed_job(job: Job, guests: Mapping[int, Guest]) -> Finding | None:
+def _failed_job(job: Job, guests: Mapping[int, Guest], listed: Mapping[int, Sequence[Run]]) -> Finding | None:
     """Return the problem of a failed run, unless a guest still lists it or backups on request have made up for it.
 
-    Another job's success does not: it may write to another storage.
+    Another job's success does not, nor a backup to another storage.
     """
     if not (failures := _failures(job.history)):
         return None
     repeated = set()
     for vmid in job.vmids:
         later = [run for run in guests[vmid].history.runs if run.time_s >= failures[0].time_s]
-        if later and not later[0].is_success:
+        if any(run in later and _is_same_storage(run, failures[0]) for run in listed[vmid]):
             return None
         if len(later) >= _RUNS_KEPT or not all(run.is_success for run in later):
-            repeated.add(any(run.is_success and not run.job for run in later))
+            repeated.add(any(run.is_success and not run.job and _is_same_storage(run, failures[0]) for run in later))
     if repeated == {True}:
         return None
     cause = f"the last run of backup job {job.id}"
-    remedy = "Remove the cause; the entry stays until a scheduled run succeeds."
+    remedy = "Remove the cause and run the job again."
     return _failed("backup-job-failed", job.id, CLUSTER, cause=cause, remedy=remedy, failures=failures)
 
 
 def failed_storage_job(job: str, job_type: str, history: History) -> Finding | None:
     if not (failures := _failures(history)):
         return None
-    remedy = "Remove the cause; the entry stays until a scheduled run succeeds."
+    remedy = "Remove the cause and run the job again."
     cause = f"the last run of {job_type} job {job}"
     return _failed("backup-job-failed", job, CLUSTER, cause=cause, remedy=remedy, failures=failures)
 
@@ -142,7 +170,9 @@ def damaged_backups(failures: Iterable[tuple[str, str]]) -> list[Finding]:
     for storage, group in groupby(sorted(failures), lambda failure: failure[0].partition(":")[0]):
         (volid, task), *others = group
         cause = f"{volid}{f' and {len(others)} more' if others else ''} failed verification."
-        remedy = "Delete the damaged backups and back up again. A restic repository must be repaired and verified too."
+        remedy = (
+            "Back up again, which also repairs a restic repository. Then delete the backups that are still damaged."
+        )
         found.append(
             Finding(
                 "backup-damaged",

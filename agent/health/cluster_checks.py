@@ -110,7 +110,8 @@ class BackupCheck(Check):
                 guests[file.vmid] = backup_rules.Guest(file.kind, history, since_s)
             schedule = parse_schedule(options["schedule"])
             history = histories.get(path_of(JOBS, id_), History())
-            jobs.append(backup_rules.Job(id_, schedule, [file.vmid for file in selected], history))
+            vmids = [file.vmid for file in selected]
+            jobs.append(backup_rules.Job(id_, schedule, vmids, history, options.get("storage", "")))
         self._selected_s = {vmid: guest.selected_s for vmid, guest in guests.items()}
         findings, next_s = backup_rules.assess(jobs, guests, now_s)
         total = sum(not is_copy(file) for file in files)

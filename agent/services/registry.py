@@ -30,8 +30,8 @@ class Registry:
     access: Authenticator
     events: EventHub
     loops: list[tuple[str, Loop]] = field(default_factory=list)
-    # By section type in jobs.cfg: what the scheduler calls when a run is due.
-    job_starters: dict[str, Callable[[DueRun], Awaitable[None]]] = field(default_factory=dict)
+    # By section type in jobs.cfg: what the scheduler calls when a run is due. It may return the task.
+    job_starters: dict[str, Callable[[DueRun], Awaitable[str | None]]] = field(default_factory=dict)
 
     @cached_property
     def guests(self) -> GuestRuntime:

@@ -49,6 +49,10 @@ class Verification:
     is_ok: bool
     upid: str
 
+    @property
+    def state(self) -> str:
+        return "ok" if self.is_ok else "failed"
+
 
 @dataclass(frozen=True, slots=True)
 class VolumeInfo:

@@ -44,6 +44,8 @@ class Environment:
     held: set[str] = field(default_factory=set)
     # The number of operations that have each (volume, snapshot) open.
     readers: Counter[tuple[str, str]] = field(default_factory=Counter)
+    # By storage: the settings with which it was last opened, until when that counts, and the error if it failed.
+    access_checks: dict[str, tuple[object, float, str]] = field(default_factory=dict, repr=False)
 
     def private_file(self, name: str, content: bytes) -> Path:
         """Write a root-only file in memory-backed storage, to keep secrets out of command lines."""

@@ -51,6 +51,7 @@ class BackupApi:
         config: Mapping[str, str] | None = None,
         ignore_unpack_errors: bool = False,
         live: bool = False,
+        allow_damaged: bool = False,
         idempotency_key: str = "",
     ) -> str:
         request = pb.RestoreBackupRequest(
@@ -66,13 +67,28 @@ class BackupApi:
             config=config,
             ignore_unpack_errors=ignore_unpack_errors,
             live=live,
+            allow_damaged=allow_damaged,
         )
         return str(self._call(self._stub.RestoreBackup, request, idempotency_key=idempotency_key).task)
 
-    def restore_disk(self, archive: str, disk: str, vmid: int, *, storage: str, bytes_per_second: int = 0) -> str:
+    def restore_disk(
+        self,
+        archive: str,
+        disk: str,
+        vmid: int,
+        *,
+        storage: str,
+        bytes_per_second: int = 0,
+        allow_damaged: bool = False,
+    ) -> str:
         """Add one disk of a VM's backup to an existing VM, as an unused disk."""
         request = pb.RestoreBackupDiskRequest(
-            archive=archive, disk=disk, vmid=vmid, storage=storage, bytes_per_second=bytes_per_second
+            archive=archive,
+            disk=disk,
+            vmid=vmid,
+            storage=storage,
+            bytes_per_second=bytes_per_second,
+            allow_damaged=allow_damaged,
         )
         return str(self._call(self._stub.RestoreBackupDisk, request).task)
 
@@ -111,6 +127,36 @@ class BackupApi:
         request = pb.RestoreClusterConfigRequest(node=_node(node), archive=archive, automation=automation)
         return str(self._call(self._stub.RestoreClusterConfig, request).task)
 
+    def plan_rebuild(
+        self, storage: str, *, node: str = "", archive: str = "", nodes: Sequence[str] = (), target_storage: str = ""
+    ) -> pb.PlanRebuildResponse:
+        """Return what a rebuild would do with the guests that come to `node`, one of the `nodes` that take part."""
+        request = pb.PlanRebuildRequest(
+            node=_node(node), storage=storage, archive=archive, nodes=nodes, target_storage=target_storage
+        )
+        return self._call(self._stub.PlanRebuild, request, timeout_s=_READ_S)
+
+    def rebuild(
+        self,
+        storage: str,
+        step: str,
+        *,
+        node: str = "",
+        archive: str = "",
+        nodes: Sequence[str] = (),
+        target_storage: str = "",
+    ) -> str:
+        """Run the step `settings`, `guests` or `automation` of a rebuild."""
+        request = pb.RebuildClusterRequest(
+            node=_node(node), storage=storage, archive=archive, nodes=nodes, target_storage=target_storage, step=step
+        )
+        return str(self._call(self._stub.RebuildCluster, request).task)
+
+    def change_password(self, storage: str, password: str, *, node: str = "") -> str:
+        """Change the password of a restic repository."""
+        request = pb.ChangeRepositoryPasswordRequest(node=_node(node), storage=storage, password=password)
+        return str(self._call(self._stub.ChangeRepositoryPassword, request).task)
+
     def copy(self, options: Mapping[str, str], *, node: str = "") -> str:
         """Copy backups to a second restic repository, with the options of a copy job."""
         return str(self._call(self._stub.CopyBackups, pb.CopyBackupsRequest(node=_node(node), options=options)).task)
@@ -131,6 +177,11 @@ class BackupApi:
 
     def delete_job(self, job: str, *, job_type: str = "") -> None:
         self._call(self._jobs.DeleteBackupJob, job_pb.DeleteBackupJobRequest(id=job, type=job_type))
+
+    def run_job(self, job: str, *, job_type: str = "", node: str = "") -> job_pb.RunBackupJobResponse:
+        """Run a job now. Returns the task of each node that has a part in it."""
+        request = job_pb.RunBackupJobRequest(id=job, type=job_type, node=_node(node))
+        return self._call(self._jobs.RunBackupJob, request, timeout_s=60.0)
 
     def coverage(self) -> list[job_pb.BackupCoverage]:
         return list(self._call(self._jobs.ListBackupCoverage, job_pb.ListBackupCoverageRequest()).guests)

@@ -63,14 +63,14 @@ def assert_round_trip(site, storage, vmid):
 def test_sftp(site):
     site.shell(SFTP)
     options = {"repository": "sftp:vault@127.0.0.1:/run/sftp/home/repository", "password": "password"}
-    site.client.storages.add("sftp", "restic", options)
     with pytest.raises(KvorumError, match=r"Connection refused|ssh gave up"):
-        site.back_up(storage="sftp")
+        site.client.storages.add("sftp", "restic", options)
     with server(site.node, "dropbear", "-FEs", "-r", "/run/sftp/host", "-P", "/run/sftp/pid", "-p", "127.0.0.1:22"):
         until(site.node.path("/run/sftp/pid").exists, "the SSH server")
         with pytest.raises(KvorumError, match=r"Host key verification failed|ssh gave up"):
-            site.back_up(storage="sftp")
+            site.client.storages.add("sftp", "restic", options)
         site.shell("cp /run/sftp/known.good /run/sftp/known")
+        site.client.storages.add("sftp", "restic", options)
         assert_round_trip(site, "sftp", 101)
     assert site.is_released()
 
@@ -82,8 +82,7 @@ def test_s3(site):
         with server(site.node, "sh", "-ec", S3):
             until(lambda: site.shell("ss -Hltn sport 7480"), "the object gateway", max_wait_s=240)
             options = {"repository": "s3:http://127.0.0.1:7480/vault", "password": "password", "access-key": "access"}
-            site.client.storages.add("wrong", "restic", {**options, "secret-key": "wrong"})
             with pytest.raises(KvorumError, match=r"(?i)signature|denied"):
-                site.back_up(storage="wrong")
+                site.client.storages.add("wrong", "restic", {**options, "secret-key": "wrong"})
             site.client.storages.add("s3", "restic", {**options, "secret-key": "secret"})
             assert_round_trip(site, "s3", 102)

@@ -7,7 +7,7 @@ import tarfile
 
 import pytest
 
-from kvorum.errors import InvalidInput, KvorumError, NotFound, TaskFailed
+from kvorum.errors import InvalidInput, KvorumError, NotFound, Refused, TaskFailed
 
 from cluster.backup_site import DATA, add_repository, backup_lab, empty_site
 from cluster.guest_lab import beat_after, client_of, state, until
@@ -260,11 +260,16 @@ def test_jobs_copy_and_verify_backups(site):
     with pytest.raises(TaskFailed, match="cannot copy 1 backup"):
         site.wait(backups.copy({"storage": "vault", "target": "offsite"}))
     assert len(site.archives("offsite")) == 2
-    site.wait(site.client.volumes.remove(damaged))
+    with pytest.raises(Refused, match="has failed verification"):
+        backups.restore(damaged, 102, live=True)
     until(lambda: problems() == {"backup-damaged"}, "the job's entry to end")
-    # The manual's repair.
-    site.shell(f"ls /srv/shared/vault/data/*/* | grep -vFf /tmp/packs | xargs rm; {RESTIC} -q rebuild-index")
-    assert "failed verification" in back_up(site, full_read_days="0")[1]
+    archive, log = back_up(site)
+    assert "cannot be the parent" in log and "scsi1: reading in full" in log and "damaged file(s)" in log
+    site.restore(archive, 102)
+    assert site.checksums(102, "scsi1") == site.checksums(100, "scsi1")
+    # Its own metadata is lost too.
+    assert f"{damaged} is still damaged" in log
+    site.wait(site.client.volumes.remove(damaged))
     site.wait(backups.verify(storage="vault"))
     until(lambda: not problems(), "the entries end")
 

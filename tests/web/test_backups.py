@@ -74,8 +74,8 @@ def test_a_backup_is_restored_live_copied_and_verified(ui, client, repositories)
     for name, job_type in (("away", "copy"), ("check", "verify")):
         ui.edit(name, {"Schedule": "yearly"})
         assert client.backups.jobs(job_type=job_type)[0].options["schedule"] == "yearly"
-        ui.row_action(name, "Run now")
-        until(lambda: client.volumes.list("second"), "the copy")
+        ui.edit(name, action="Run now")
+        expect(ui.row(name)).to_contain_text("OK", timeout=60_000)
         ui.edit(name, action="Remove")
     until(lambda: client.volumes.list("second")[0].verification.state == "ok", "the verification")
     for vmid in (302, 303):

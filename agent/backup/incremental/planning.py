@@ -61,7 +61,7 @@ def why_full(disk: DiskState, before: layout.Disk | None, token: str | None, *, 
     if disk.obstacle:
         return disk.obstacle
     if token not in disk.tokens and disk.tokens:
-        return "the backup since which its writes are tracked is not in this repository, or was not completed"
+        return "the backup since which its writes are tracked is not in this repository, or was not completed, or is damaged"
     if token is None:
         return "this repository has no earlier incremental backup of the VM"
     if before is None:

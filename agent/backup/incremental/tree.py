@@ -3,17 +3,16 @@
 import asyncio
 import io
 import tarfile
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path, PurePosixPath
 
 import msgspec
 
-from agent.background import uninterrupted
 from agent.backup.output import output_of
-from agent.backup.repository import RELEASE_LOCKS, locking, storing
-from agent.backup.scratch import Workspace, after_crash
+from agent.backup.repository import locking, storing
+from agent.backup.scratch import Workspace
 from agent.backup.servers import Server, serving
 from agent.backup.vma import damaged
 from agent.backup.volumes import in_mount_namespace
@@ -71,23 +70,19 @@ class Tree:
         return target
 
     @asynccontextmanager
-    async def images(self, socket: Path, owner: int, *, is_locked: bool = False) -> AsyncIterator[Server]:
-        """Serve the disks over NBD, named by device, to the user `owner`. A lock keeps prunes from moving their data."""
+    async def images(self, socket: Path, owner: int) -> AsyncIterator[Server]:
+        """Serve the disks over NBD, named by device, to the user `owner`."""
         mount_point = self.space.new_directory("mount")
-        mount = await self.driver.command("mount", *([] if is_locked else ["--no-lock"]), str(mount_point))
+        mount = await self.driver.command("mount", "--no-lock", str(mount_point))
         snapshot = mount_point / "ids" / self.snapshot.id[:8]
         stage = self.space.segment_worker(
             "serve_images", config=self.config, mount=mount.argv, snapshot=snapshot, socket=socket, owner=owner
         )
-        if is_locked:
-            after_crash(self.space.handle, RELEASE_LOCKS, storage=self.driver.options.id)
         try:
             async with serving(in_mount_namespace(replace(stage, env={**stage.env, **mount.env}))) as server:
                 yield server
         finally:
             await asyncio.to_thread(socket.unlink, missing_ok=True)
-            if is_locked:
-                await uninterrupted(self.driver.release_locks)
 
 
 async def open_tree(storages: Storages, space: Workspace, archive: str) -> Tree | None:
@@ -132,6 +127,8 @@ class NewTree:
     volid: Volid
     options: BackupOptions
     notes: str
+    # Returns those of the backups that are damaged or suspect.
+    distrusted: Callable[[Sequence[Volid]], Awaitable[Collection[Volid]]]
 
     def make_root(self) -> Path:
         """Create the directory to back up, which has the backup's name."""
@@ -139,10 +136,13 @@ class NewTree:
         return root
 
     async def predecessors(self) -> list[Snapshot]:
-        """Return the guest's incremental backups in the repository, oldest first."""
+        """Return the guest's incremental backups that can be a parent, oldest first."""
         own = parse_backup_name(self.volid)
         names = ((one, parse_backup_name(one.name)) for one in await self.driver.snapshots() if one.is_tree)
-        return [one for one, name in names if name and own and name.group == own.group]
+        found = [one for one, name in names if name and own and name.group == own.group]
+        if unfit := await self.distrusted([self.driver.volid(one.name) for one in found]):
+            self.space.handle.log(f"{len(unfit)} damaged or suspect backup(s) cannot be the parent")
+        return [one for one in found if self.driver.volid(one.name) not in unfit]
 
     async def load_parent(self, snapshot: Snapshot) -> Tree | None:
         try:

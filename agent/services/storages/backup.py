@@ -3,6 +3,7 @@
 # ruff: noqa: N802 - the methods are named by the proto
 
 import os
+import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import aclosing, suppress
 from functools import partial, wraps
@@ -14,22 +15,22 @@ from agent.access.authz.authorizer import Authorizer, current_authorizer
 from agent.access.authz.guest_changes import needs_of_update
 from agent.access.authz.guest_options import Target
 from agent.access.authz.requirements import perm
-from agent.backup import archives, cluster_config, dump, live_restore, prune, repository, restore, restore_test
+from agent.backup import archives, cluster_config, dump, live_restore, prune, rebuild, repository, restore, restore_test
 from agent.backup.copies import copy_backups, require_repositories
 from agent.backup.defaults import load_defaults
 from agent.backup.files import download, list_files
 from agent.backup.guest_config import RestorePlan, is_bare_size
 from agent.backup.job_runs import JobRunner
 from agent.backup.jobs import Scheduler
-from agent.backup.output import output_of
 from agent.backup.permissions import needs_of_plan, with_nic_firewalls
 from agent.backup.report import REPORT_INTERRUPTED, Report, report_interrupted
 from agent.backup.restore_disk import DiskRestoreSpec, restore_disk
 from agent.backup.scratch import REMOVE_SCRATCH, remove_scratch, workspace
 from agent.backup.storage_jobs import StorageJobRunner
-from agent.backup.verifications import verify_all
+from agent.backup.verifications import require_trusted, verify_all
 from agent.backup.vm_files.sessions import VmFiles
 from agent.backup.vzdump import BackupContext, BackupRun, selected_guests
+from agent.datacenter.storage_probe import trimmed
 from agent.guests.context import OperationContext
 from agent.guests.inventory import GuestFile, GuestKind
 from agent.guests.schema import check_config, split_cleared
@@ -42,6 +43,7 @@ from agent.services.guests.datacenter_limits import authorize_rate, authorize_ta
 from agent.services.guests.new_guest import checked_reservation
 from agent.services.idempotency import IdempotencyGuard, current_idempotency_key, idempotent
 from agent.services.registry import Registry
+from agent.storage.drivers.restic import ResticStorage
 from agent.tasks import TaskHandle
 from agent.tasks.files import MAX_LOG_LINES
 from agent.tasks.inline import InlineHandle
@@ -168,6 +170,8 @@ class BackupService(backup_pb2_grpc.BackupServiceServicer):
         authorizer = current_authorizer()
         target = Target(kind, vmid, "" if old else request.pool)
         await _authorize_restore(host, authorizer, request, target, old)
+        if not request.allow_damaged:
+            await require_trusted(host, request.archive)
         # VM.Backup alone must not undo the firewall that an administrator has set up since the backup.
         with_firewall = not old or (await authorizer.principal()).may(f"/vms/{vmid}", "VM.Allocate")
         settings, _ = split_cleared(request.config, kind)
@@ -204,6 +208,8 @@ class BackupService(backup_pb2_grpc.BackupServiceServicer):
             self.forwarding.require_first_hop(f"guest {vmid}")
             return await self.forwarding.call(node, request)
         await authorize_rate(self._host, "restore", request.bytes_per_second)
+        if not request.allow_damaged:
+            await require_trusted(self._host, request.archive)
         spec = DiskRestoreSpec(request.archive, request.disk, vmid, request.storage, request.bytes_per_second)
         work = partial(restore_disk, self._host, spec=spec)
         return pb.RestoreBackupDiskResponse(task=self._start("restoredisk", str(vmid), work))
@@ -278,22 +284,65 @@ class BackupService(backup_pb2_grpc.BackupServiceServicer):
     async def RestoreClusterConfig(
         self, request: pb.RestoreClusterConfigRequest, context: Any
     ) -> pb.RestoreClusterConfigResponse:
-        if not request.archive.rpartition("/")[2].startswith("vzdump-config-"):
-            raise InvalidInput("this is not a configuration backup", field="archive", remedy="use vzdump-config-*")
+        cluster_config.require_config_archive(request.archive)
+        work = partial(cluster_config.restore, self._host, archive=request.archive, automation=request.automation)
+        return pb.RestoreClusterConfigResponse(task=self._start("restoreconfig", "", work))
+
+    @_on_node
+    async def PlanRebuild(self, request: pb.PlanRebuildRequest, context: Any) -> pb.PlanRebuildResponse:
+        source = await rebuild.Rebuild.open(self._host, InlineHandle(), self._rebuild_spec(request))
+        guests = [
+            pb.RebuildGuest(
+                vmid=one.vmid,
+                name=one.old.display_name if one.old else "",
+                node=self._host.node(),
+                action=one.action,
+                archive=one.archive,
+                backup_time=rebuild.time_of(one.archive),
+                note=one.note,
+            )
+            for one in await source.plan()
+        ]
+        return pb.PlanRebuildResponse(archive=source.archive, guests=guests)
+
+    @idempotent
+    @_on_node
+    async def RebuildCluster(self, request: pb.RebuildClusterRequest, context: Any) -> pb.RebuildClusterResponse:
+        if request.step not in rebuild.STEPS:
+            raise InvalidInput("unknown step", field="step", remedy=f"use one of: {', '.join(rebuild.STEPS)}")
+        spec = self._rebuild_spec(request)
 
         async def work(handle: TaskHandle) -> None:
-            async with workspace(handle) as space:
-                source = await archives.reader(await self._host.storages(), space, request.archive)
-                data = await output_of([*source, space.worker("relay_tar")])
-            await cluster_config.restore(self._host, handle, data, automation=request.automation)
+            await (await rebuild.Rebuild.open(self._host, handle, spec)).run(request.step)
 
-        return pb.RestoreClusterConfigResponse(task=self._start("restoreconfig", "", work))
+        return pb.RebuildClusterResponse(task=self._start("restoreconfig", "", work))
+
+    def _rebuild_spec(self, request: pb.PlanRebuildRequest | pb.RebuildClusterRequest) -> rebuild.RebuildSpec:
+        self.forwarding.require_guests_here()
+        nodes = [*request.nodes] or [str(self._host.node())]
+        return rebuild.RebuildSpec(request.storage, request.archive, nodes, request.target_storage)
+
+    @idempotent
+    @_on_node
+    async def ChangeRepositoryPassword(
+        self, request: pb.ChangeRepositoryPasswordRequest, context: Any
+    ) -> pb.ChangeRepositoryPasswordResponse:
+        if not isinstance(driver := (await self._host.storages()).driver(request.storage), ResticStorage):
+            raise InvalidInput(f"{request.storage} is not a restic storage", field="storage", remedy="edit it instead")
+        if not re.fullmatch(r"[^\0\r\n]{1,1024}", password := trimmed(request.password)):
+            raise InvalidInput("invalid password", field="password", remedy="use one line of up to 1024 characters")
+
+        async def work(handle: TaskHandle) -> None:
+            async with repository.locking(handle, driver):
+                await driver.change_password(password)
+
+        return pb.ChangeRepositoryPasswordResponse(task=self._start("changepassword", request.storage, work))
 
     async def _marks(self, request: pb.PlanPruneRequest | pb.PruneBackupsRequest) -> dict[Volid, str]:
         if request.type not in ("", "qemu", "lxc", "config"):
             raise InvalidInput("invalid backup type", field="type", remedy="use qemu, lxc or config")
         return await prune.plan(
-            await self._host.storages(),
+            self._host,
             request.storage,
             request.retention,
             lambda name: request.vmid in (0, name.vmid) and request.type in ("", name.type),

@@ -2,6 +2,7 @@
 
 # ruff: noqa: N802 - the methods are named by the proto
 
+import asyncio
 import secrets
 import time
 from collections.abc import Callable, Mapping
@@ -11,6 +12,7 @@ from typing import Any
 
 from agent.access.authz.authorizer import current_authorizer
 from agent.access.authz.rules.storages.backup import needs_of_job
+from agent.access.caller import current_caller
 from agent.backup import jobs, results
 from agent.backup.archives import TYPES
 from agent.backup.copies import require_repositories
@@ -21,15 +23,27 @@ from agent.backup.results import GUESTS, JOBS, History, path_of
 from agent.backup.vzdump import selected_guests
 from agent.guests.disk_config import used_disks
 from agent.services.forwarding import Forwarding
+from agent.services.guest_rpc import task_user
 from agent.services.registry import Registry
 from agent.store.edit import change, load
-from kvorum.config.backup import COPY_JOB, JOB_TYPE, JOB_TYPES, JOBS_CFG, BackupOptions, job_values, parse_job
+from kvorum.config.backup import (
+    BACKUP_OPTIONS,
+    COPY_JOB,
+    JOB_TYPE,
+    JOB_TYPES,
+    JOBS_CFG,
+    BackupOptions,
+    job_values,
+    parse_job,
+)
 from kvorum.config.calendar import parse_schedule
 from kvorum.config.problems import Problem
 from kvorum.config.sections import Section, SectionConfig
-from kvorum.errors import InvalidInput, NotFound
+from kvorum.errors import InvalidInput, KvorumError, NotFound, Refused, Unsupported
+from kvorum.ids import parse_node_resource
 from kvorum.v1 import backup_job_pb2 as pb
 from kvorum.v1 import backup_job_pb2_grpc
+from kvorum.v1.backup_pb2 import CreateBackupRequest
 from kvorum.v1.realm_sync_pb2 import RealmSyncJob
 
 
@@ -54,7 +68,9 @@ def add_results(message: pb.BackupJob | pb.BackupCoverage | RealmSyncJob, histor
 class BackupJobService(backup_job_pb2_grpc.BackupJobServiceServicer):
     def __init__(self, registry: Registry) -> None:
         self._host = registry.guests.host
-        self._nodes = Forwarding(registry.context).nodes
+        self._registry = registry
+        self._forwarding = Forwarding(registry.context)
+        self._nodes = self._forwarding.nodes
 
     async def ListBackupJobs(self, request: pb.ListBackupJobsRequest, context: Any) -> pb.ListBackupJobsResponse:
         sections, version = await jobs.load_jobs(self._host, [_type_of(request)])
@@ -95,6 +111,47 @@ class BackupJobService(backup_job_pb2_grpc.BackupJobServiceServicer):
         with suppress(NotFound):
             await self._host.store.delete(path_of(JOBS, request.id), reason=f"delete backup job {request.id}")
         return pb.DeleteBackupJobResponse()
+
+    async def RunBackupJob(self, request: pb.RunBackupJobRequest, context: Any) -> pb.RunBackupJobResponse:
+        job_type = _type_of(request)
+        content, _ = await load(self._host.store, JOBS_CFG, linearizable=True)
+        if (section := SectionConfig.load(content, JOBS_CFG).find(request.id, job_type)) is None:
+            raise jobs.no_such_job(request.id, job_type)
+        await self._authorize(request.id, lambda config: config)
+        if isinstance(options := parse_job(section), Problem):
+            raise Refused(str(options))
+        if request.node:
+            options["node"] = parse_node_resource(request.node)
+            await self._check_references({"node": options["node"]})
+        is_part = current_caller().is_node and bool(request.run_time)
+        due = jobs.DueRun(
+            request.id, options, request.run_time if is_part else time.time(), type=job_type, user=task_user()
+        )
+        nodes = [name for name, is_online in (await self._registry.online_nodes()).items() if is_online]
+        parts = [self._run_on(node, due, request) for node in ([self._host.node()] if is_part else sorted(nodes))]
+        response = pb.RunBackupJobResponse()
+        outcomes = await asyncio.gather(*parts, return_exceptions=True)
+        response.tasks.extend(upid for tasks in outcomes if isinstance(tasks, list) for upid in tasks if upid)
+        for error in (one for one in outcomes if isinstance(one, BaseException)):
+            if not (isinstance(error, KvorumError) and response.tasks):
+                raise error
+            response.errors.append(error.message)
+        return response
+
+    async def _run_on(self, node: str, due: jobs.DueRun, request: pb.RunBackupJobRequest) -> list[str]:
+        if self._forwarding.is_here(node):
+            return [await self._registry.job_starters[due.type](due) or ""]
+        part = pb.RunBackupJobRequest(id=request.id, type=request.type, node=request.node, run_time=due.time_s)
+        try:
+            return [*(await self._forwarding.call(node, part)).tasks]
+        except Unsupported as error:
+            if due.type != JOB_TYPE or isinstance(due.options, Problem):
+                raise Unsupported(f"node {node} must be upgraded to run a job on request") from error
+            if due.options["node"] not in ("", node):
+                return []
+            # A node before 0.4.0 backs up its guests without recording the run.
+            options = {key: value for key, value in due.options.items() if key in BACKUP_OPTIONS}
+            return [(await self._forwarding.call(node, CreateBackupRequest(options=options))).task]
 
     async def ListBackupCoverage(
         self, request: pb.ListBackupCoverageRequest, context: Any

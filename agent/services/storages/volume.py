@@ -296,7 +296,8 @@ def volume_message(volume: VolumeInfo) -> pb.Volume:
     )
     message.change_time.FromSeconds(volume.changed_s)
     if checked := volume.verification:
-        message.verification.state, message.verification.upid = "ok" if checked.is_ok else "failed", checked.upid
+        message.verification.state = checked.state
+        message.verification.upid = checked.upid
     if backup := parse_backup_name(volume.volid):
         message.vmid, message.format = backup.vmid, backup.format
         message.change_time.FromSeconds(int(backup.time.timestamp()) if backup.time else volume.changed_s)

@@ -10,27 +10,40 @@ import os
 import re
 import socket
 import time
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path, PurePosixPath
 from typing import TypeVar
 from urllib.parse import quote, unquote
 
-from agent.host.commands import run
+from agent.background import uninterrupted
+from agent.host.commands import Completed, run
 from agent.host.pipeline import Stage, run_pipeline
+from agent.storage.connection import report
 from agent.storage.driver import Annotations, Status, StorageOptions, StorageType, VolumeInfo
 from agent.storage.environment import Environment
 from agent.storage.naming import Content, VolumeName, parse_name
 from kvorum.backup_names import parse_backup_name
 from kvorum.config.options.storage import secret_path
 from kvorum.config.sections import Section
-from kvorum.errors import CommandFailed, ConfigError, InvalidInput, KvorumError, Refused
+from kvorum.errors import CommandFailed, ConfigError, InvalidInput, KvorumError, QuotaExceeded, Refused
+
+from . import restic_lock
 
 T = TypeVar("T")
 _TAG, _TREE_TAG, _PROTECTED, _NOTES = "kvorum", "kvorum-tree", "protected", "notes="
-_CACHE = "/var/cache/kvorum/restic"
-_QUERY_S, _LOCK_WAIT_S, _MAINTENANCE_S = 120.0, 3600.0, 7 * 86400.0
+CACHE = "/var/cache/kvorum/restic"
+_QUERY_S = 120.0
+_LOCK_WAIT_S = 3600.0
+MAINTENANCE_S = 7 * 86400.0
+# Opening a repository takes half a second of CPU time, so a status reuses the last result for this long.
+_OPENED_S = 600.0
+_NOT_OPENED_S = 30.0
+# A file in a local repository. It makes room for the lock and the index that a prune writes before it frees anything.
+_RESERVE = "kvorum-reserve"
+_RESERVE_BYTES = 16 << 20
+_FULL = re.compile("no space left|quota exceeded", re.IGNORECASE)
 _NO_REPOSITORY = re.compile(r"unable to open config file.*(no such file|does not exist)", re.IGNORECASE)
 # Archive sizes by tree ID, which is a hash of the content.
 _sizes: dict[str, int] = {}
@@ -51,6 +64,10 @@ class Snapshot:
     def is_tree(self) -> bool:
         return _TREE_TAG in self.tags
 
+    @property
+    def is_protected(self) -> bool:
+        return _PROTECTED in self.tags
+
     def fact(self, key: str) -> str:
         """Return the value of a tag `KEY=VALUE`, or an empty string."""
         return "".join(tag.removeprefix(f"{key}=") for tag in self.tags if tag.startswith(f"{key}="))
@@ -60,6 +77,8 @@ class ResticStorage(Annotations):
     def __init__(self, section: Section, options: StorageOptions, environment: Environment) -> None:
         super().__init__(section, options, environment)
         self._repository = section["repository"]
+        # None for a remote repository.
+        self.directory = Path(self._repository) if self._repository.startswith("/") else None
 
     def parse(self, name: str) -> VolumeName:
         if parse_backup_name(name) is None:
@@ -69,8 +88,31 @@ class ResticStorage(Annotations):
         return parse_name(name)
 
     async def status(self) -> Status:
+        """Return the repository's space. Raises if it exists and cannot be opened."""
+        space = await self._space()
+        settings = await self.command()
+        checked, until_s, problem = self.environment.access_checks.get(self.options.id, (None, 0.0, ""))
+        if checked != (key := (settings, await self._known_id())) or time.monotonic() > until_s:
+            problem = await self._why_closed()
+            until_s = time.monotonic() + (_NOT_OPENED_S if problem else _OPENED_S)
+            self.environment.access_checks[self.options.id] = (key, until_s, problem)
+        if problem:
+            remedy = "use the repository's password; to change that, run 'kvorum storage change-password'"
+            raise CommandFailed(problem, remedy=remedy if "wrong password" in problem else "check its settings")
+        return space
+
+    async def _why_closed(self) -> str:
+        try:
+            found = await self._repository_id()
+        except CommandFailed as error:
+            return error.message
+        if (await self._known_id() or found) != found:
+            return str(self._absent("is a different repository than before"))
+        return ""
+
+    async def _space(self) -> Status:
         """Return the space of a local repository's file system. Remote ones report none."""
-        if not self._repository.startswith("/"):
+        if not self.directory:
             return Status(0, 0, 0)
         if await self._known_id():
             config = Path(self._repository, "config")
@@ -98,8 +140,24 @@ class ResticStorage(Annotations):
         raise self.missing(name)
 
     async def free(self, name: str) -> None:
-        if ids := [one.id for one in await self.snapshots() if one.name == name]:
-            await self._when_unlocked(lambda: self._run("forget", *ids), wait_s=20)
+        await self.forget(lambda one: one.name == name, wait_s=20)
+
+    async def forget(self, wanted: Callable[[Snapshot], bool], wait_s: float = _LOCK_WAIT_S) -> set[str]:
+        """Remove snapshots and return their names. They are selected anew after each wait for the repository."""
+
+        async def remove() -> set[str]:
+            if not (chosen := {one.id: one.name for one in await self.snapshots() if wanted(one)}):
+                return set()
+            await self._run("forget", *chosen, timeout_s=_LOCK_WAIT_S)
+            # restic 0.18 reports success even if it could not delete them.
+            if left := chosen.keys() & (await self._run("list", "snapshots", "--no-lock", "--quiet")).split():
+                raise CommandFailed(
+                    f"restic could not remove {chosen[min(left)]}", remedy="check that the repository allows deletions"
+                )
+            return {*chosen.values()}
+
+        async with self._reserve_if_needed():
+            return await self.when_unlocked(remove, wait_s)
 
     async def annotate(self, name: str, *, notes: str | None, is_protected: bool | None) -> None:
         snapshot = await self.find(name)
@@ -107,7 +165,7 @@ class ResticStorage(Annotations):
         kept = [tag for tag in snapshot.tags if tag != _PROTECTED and not tag.startswith(_NOTES)]
         is_protected = old.is_protected if is_protected is None else is_protected
         tags = _tags(kept, old.notes if notes is None else notes, is_protected)
-        await self._when_unlocked(lambda: self._run("tag", "--set", tags, snapshot.id), wait_s=10)
+        await self.when_unlocked(lambda: self._run("tag", "--set", tags, snapshot.id), wait_s=10)
 
     async def prepare(self, like: "ResticStorage | None" = None) -> None:
         """Check that the repository is the one that earlier backups used, or create it for the first backup.
@@ -117,7 +175,7 @@ class ResticStorage(Annotations):
         if not await self._known_id():
             async with self.environment.cluster_lock(f"storage-{self.options.id}"):
                 if (found := await self._repository_id()) is None:
-                    await self.status()
+                    await self._space()
                     await (self._run_from(like, "init", "--copy-chunker-params") if like else self._run("init"))
                     found = await self._repository_id()
                 known = await self.environment.read_secret(path := secret_path(self.section, "repository-id")) or b""
@@ -125,15 +183,41 @@ class ResticStorage(Annotations):
                 await self.environment.write_secret(path, b"\n".join([*known.splitlines(), line, b""]))
         elif await self._repository_id() != await self._known_id():
             raise self._absent("is a different repository than before")
+        await self._make_reserve()
+
+    async def _make_reserve(self) -> None:
+        if self.directory and (await self._space()).free_bytes > 2 * _RESERVE_BYTES:
+            await run(
+                ["fallocate", "-l", str(_RESERVE_BYTES), self.directory / _RESERVE], timeout_s=60, ok_codes=(0, 1)
+            )
+
+    @asynccontextmanager
+    async def _reserve_if_needed(self) -> AsyncIterator[bool]:
+        """Give up the reserve of a nearly full repository, and yield whether it is. Raises QuotaExceeded."""
+        is_full = self.directory is not None and (await self._space()).free_bytes < 4 * _RESERVE_BYTES
+        if self.directory and is_full:
+            await run(["rm", "-f", self.directory / _RESERVE], timeout_s=60, ok_codes=(0, 1))
+        try:
+            yield is_full
+        except CommandFailed as error:
+            if not _FULL.search(error.message):
+                raise
+            raise QuotaExceeded(
+                f"storage {self.options.id} is too full for restic to remove anything",
+                remedy="free some space beside the repository, or enlarge it, and run 'kvorum backup prune'",
+            ) from error
 
     @property
     def _host(self) -> str:
         return socket.gethostname() if self._repository.startswith("/") and not self.options.is_shared else ""
 
-    async def _known_id(self) -> str:
+    async def _known_ids(self) -> dict[str, str]:
         # Lines of `ID [HOST]`. Unless a storage is shared, a local path is a different repository on each node.
         lines = os.fsdecode(await self.read_secret("repository-id") or b"").splitlines()
-        ids = {host: found for found, _, host in (line.partition(" ") for line in lines)}
+        return {host: found for found, _, host in (line.partition(" ") for line in lines)}
+
+    async def _known_id(self) -> str:
+        ids = await self._known_ids()
         return ids.get(self._host) or ids.get("", "")
 
     async def _repository_id(self) -> str | None:
@@ -158,8 +242,8 @@ class ResticStorage(Annotations):
         stage = await self.command("backup", "--json", "--quiet", *arguments)
         if any(isinstance(one, Stage) and one.descriptors for one in source):
             # Such a source can run only once, so wait for the repository first.
-            await self._when_unlocked(lambda: self._run("cat", "config"))
-        await self._when_unlocked(lambda: run_pipeline([*source, stage], on_output=collect))
+            await self.when_unlocked(lambda: self._run("cat", "config"))
+        await self.when_unlocked(lambda: run_pipeline([*source, stage], on_output=collect))
         return int(match[1]) if (match := re.search(rb'"data_added":(\d+)', output)) else 0
 
     async def store_tree(
@@ -189,22 +273,64 @@ class ResticStorage(Annotations):
         tags = _tags([_TREE_TAG, *(f"{key}={value}" for key, value in facts.items())], notes, is_protected)
         stage = enter(await self.command("backup", "--json", "--quiet", "--tag", tags, *arguments, "."))
         stage = replace(stage, on_line=stop_at_error)
-        await self._when_unlocked(lambda: run_pipeline([stage], on_output=collect))
+        await self.when_unlocked(lambda: run_pipeline([stage], on_output=collect))
         return {key.decode(): int(value) for key, value in re.findall(rb'"(\w+)":(\d+)[,}]', bytes(output))}
 
     async def reader(self, snapshot: Snapshot, path: str = "") -> Stage:
         """Return a stage that produces the snapshot's archive, or a file or, as tar, a directory of its tree."""
-        # Without a lock, a read-only repository works and a cancelled reader leaves nothing behind.
+        # The caller takes one lock for all its commands, with `reading`.
         return await self.command("dump", "--no-lock", snapshot.id, path or snapshot.name.removeprefix("backup"))
 
-    async def verify(self) -> str:
-        """Read all data. This takes no lock, which would stop backups, so a concurrent prune can make it fail."""
-        return await self._run("check", "--no-lock", "--read-data", timeout_s=_MAINTENANCE_S)
+    @asynccontextmanager
+    async def reading(self) -> AsyncIterator[None]:
+        """Keep prunes, and edits that change a snapshot's ID, away. A read-only repository is read without a lock."""
+        async with AsyncExitStack() as stack:
+            key_list = await self.command("key", "list", "--quiet")
+            try:
+                await self.when_unlocked(lambda: restic_lock.hold(stack, key_list))
+            except CommandFailed as error:
+                if "already locked" in error.message:
+                    raise
+                report(f"reading {self.options.id} without a lock: {error.message}")
+            yield
+
+    async def attempt(self, *arguments: str, cwd: Path | None = None) -> Completed:
+        """Run a long command whose failure is a result, unless the repository is locked."""
+        stage = await self.command(*arguments)
+        done = await run(stage.argv, env=stage.env, cwd=cwd, timeout_s=MAINTENANCE_S, ok_codes=range(256))
+        if b"already locked" in done.stderr:
+            raise CommandFailed(" ".join(done.stderr.decode(errors="replace").split()))
+        return done
+
+    async def change_password(self, password: str) -> None:
+        """Replace the repository's key. At every step, the stored password opens the repository."""
+        if others := sorted((await self._known_ids()).keys() - {"", self._host}) if self._host else ():
+            raise Refused(
+                f"storage {self.options.id} has another repository on {', '.join(others)}",
+                remedy="run 'restic key add' on each node, and then set the storage's password",
+            )
+        await self.prepare()
+        keys = json.loads(await self.when_unlocked(lambda: self._run("key", "list", "--json")))
+        old = next(key["id"] for key in keys if key["current"])
+        if password == await self._secret("password"):
+            raise InvalidInput("this is the current password", field="password")
+        add = ("key", "add", "--new-password-file=/dev/stdin")
+        # restic opens the repository with the new key before it reports success.
+        await self.when_unlocked(lambda: self._run(*add, stdin=password.encode()))
+        await self.environment.write_secret(secret_path(self.section, "password"), password.encode())
+        report(f"the new password is in use; removing the old key {old[:8]}")
+        try:
+            await self.when_unlocked(lambda: self._run("key", "remove", old))
+        except CommandFailed as error:
+            raise CommandFailed(
+                f"the new password is in use, but the old one still works: {error.message}",
+                remedy=f"run 'restic key remove {old[:8]}'",
+            ) from error
 
     async def copy_from(self, source: "ResticStorage", snapshots: Sequence[Snapshot]) -> None:
         """Copy snapshots, with only the data that this repository lacks."""
         ids = [one.id for one in snapshots]
-        await self._when_unlocked(lambda: self._run_from(source, "copy", *ids), also=source)
+        await self.when_unlocked(lambda: self._run_from(source, "copy", *ids), also=source)
 
     async def _run_from(self, source: "ResticStorage", *arguments: str) -> None:
         ours, theirs = await self.command(*arguments, f"--from-repo={source._repository}"), await source.command()
@@ -225,33 +351,63 @@ class ResticStorage(Annotations):
         return found is not None and tuple(map(int, found.groups())) >= version
 
     async def reclaim(self) -> None:
-        """Delete the data that no backup uses."""
-        await self._when_unlocked(lambda: self._run("prune", "--quiet", timeout_s=_MAINTENANCE_S))
+        """Delete the data that no backup uses. If space is short, whole files go first, which needs no copies."""
 
-    async def wait_until_idle(self) -> None:
-        """Wait for other nodes' backups, because removing snapshots needs an exclusive lock."""
+        async def prune(*options: str) -> None:
+            await self.when_unlocked(lambda: self._run("prune", "--quiet", *options, timeout_s=MAINTENANCE_S))
 
-        async def check() -> None:
-            if (await self._run("list", "locks", "--no-lock", "--quiet")).strip():
-                raise CommandFailed("the repository is already locked by another backup")
+        async def fits() -> bool:
+            try:
+                await prune()
+            except CommandFailed as error:
+                if "Data seems to be missing" in error.message or "not found in repository" in error.message:
+                    raise CommandFailed(
+                        "restic frees no space while a backup lacks data",
+                        remedy=f"run 'kvorum backup verify {self.options.id}' and delete the backups that fail",
+                    ) from error
+                if not _FULL.search(error.message):
+                    raise
+                return False
+            return True
 
-        await self._when_unlocked(check)
+        async with self._reserve_if_needed() as is_full:
+            if is_full or not await fits():
+                await prune("--max-repack-size=0")
+                if not await fits():
+                    # This also deletes the copies that the failed attempt has made.
+                    await prune("--max-repack-size=0")
+                    report("only unused files were deleted: there is no room to rewrite the partly used ones")
+        await self._make_reserve()
 
-    async def _when_unlocked(
+    async def when_unlocked(
         self, work: Callable[[], Awaitable[T]], wait_s: float = _LOCK_WAIT_S, also: "ResticStorage | None" = None
     ) -> T:
-        deadline, pause_s = time.monotonic() + wait_s, 0.0
+        """Repeat `work` while another process has the repository locked, and log which one."""
+        deadline = time.monotonic() + wait_s
+        pause_s = 0.0
+        reported = ""
         while True:
             try:
                 return await work()
+            except asyncio.CancelledError:
+                await uninterrupted(self.release_locks)
+                raise
             except CommandFailed as error:
-                if "already locked" not in error.message or (pause_s and time.monotonic() > deadline):
+                if "already locked" not in error.message:
                     raise
+                holder = match[0] if (match := re.search(r"PID \d+ on \S+", error.message)) else "another process"
+                if pause_s and time.monotonic() > deadline:
+                    raise CommandFailed(
+                        f"the repository is already locked by {holder}", remedy="try again when its task has finished"
+                    ) from error
+            if pause_s and holder != reported:
+                report(f"waiting for storage {self.options.id}, which restic ({holder}) has locked")
+                reported = holder
             # This removes only the locks of processes that have died.
             for repository in filter(None, (self, also)):
-                await repository._run("unlock")
+                await repository.release_locks()
             await asyncio.sleep(pause_s)
-            pause_s = min(pause_s + 3, 60)
+            pause_s = min(pause_s + 1, 30)
 
     def _info(self, snapshot: Snapshot) -> VolumeInfo:
         size = int(known) if (known := snapshot.fact("size")).isdecimal() else _sizes.get(snapshot.tree, 0)
@@ -263,7 +419,7 @@ class ResticStorage(Annotations):
             size,
             size,
             notes=notes,
-            is_protected=_PROTECTED in snapshot.tags,
+            is_protected=snapshot.is_protected,
         )
 
     async def find(self, name: str) -> Snapshot:
@@ -293,10 +449,10 @@ class ResticStorage(Annotations):
                 raise self._absent("is missing") from error
             return None
 
-    async def _run(self, *arguments: str, timeout_s: float = _QUERY_S) -> str:
+    async def _run(self, *arguments: str, timeout_s: float = _QUERY_S, stdin: bytes | None = None) -> str:
         stage = await self.command(*arguments)
         try:
-            return (await run(stage.argv, env=stage.env, timeout_s=timeout_s)).text
+            return (await run(stage.argv, env=stage.env, timeout_s=timeout_s, input=stdin)).text
         except CommandFailed as error:
             cause = " ".join(error.details.get("stderr", error.message).split())[:500]
             if "sftp session" in cause and "subprocess ssh" not in cause:
@@ -310,7 +466,7 @@ class ResticStorage(Annotations):
             # Without explicit keys, restic would search for credentials of the host.
             env["AWS_ACCESS_KEY_ID"] = self.section.require("access-key")
             env["AWS_SECRET_ACCESS_KEY"] = await self._secret("secret-key")
-        cache = "--no-cache" if self._repository.startswith("/") else f"--cache-dir={_CACHE}"
+        cache = "--no-cache" if self._repository.startswith("/") else f"--cache-dir={CACHE}"
         return Stage(["restic", f"--repo={self._repository}", cache, *arguments], env)
 
     async def _secret(self, field: str) -> str:

@@ -87,7 +87,7 @@ async def create(call: Call, kind: str) -> Value:
             return await backups.restore(call, kind, request_settings(call, kind))
         except AlreadyExists as error:
             raise already_exists(kind, vmid, error) from error
-    for name in filter(call.flag, ("live-restore", "ignore-unpack-errors")):
+    for name in filter(call.flag, ("live-restore", "ignore-unpack-errors", "allow-damaged")):
         raise invalid_parameters({name: "applies only to a restore"})
     if call.flag("force"):
         raise invalid_parameters({"force": "overwriting an existing guest is not supported; delete it first"})
@@ -172,6 +172,7 @@ _COMMON_CREATE_PARAMETERS: dict[str, Schema] = {
     "bwlimit": number(optional=True, minimum=0, maximum=2**40),
     "unique": flag(optional=True),
     "force": flag(optional=True),
+    "allow-damaged": backups.ALLOW_DAMAGED,
     "start": flag(default=False),
 }
 _CREATE_PARAMETERS: dict[str, dict[str, Schema]] = {

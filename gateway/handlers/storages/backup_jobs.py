@@ -137,6 +137,7 @@ RESULT_FIELDS = {
     "last-task": text(optional=True),
     "last-success": integer("Time of the last success", optional=True),
 }
+RUN = record({"tasks": many(text("UPID")), "errors": many(text("Why a node did not start its part"))})
 _JOB = record(
     {
         "id": text(),
@@ -177,6 +178,9 @@ OPERATIONS = (
         parameters={**_ID, **_PARAMETERS, "delete": words("Options to remove", optional=True), "digest": DIGEST},
     ),
     rpc_operation("DELETE", f"{_JOBS}/{{id}}", f"{_RPC}/DeleteBackupJob", "Delete a backup job", parameters=_ID),
+    rpc_operation(
+        "POST", f"{_JOBS}/{{id}}/run", f"{_RPC}/RunBackupJob", "Run a backup job now", parameters=_ID, result=RUN
+    ),
     Operation(
         method="GET",
         path=f"{_JOBS}/{{id}}/included_volumes",

@@ -4,11 +4,13 @@ from collections.abc import Iterator
 
 from gateway.call import Call
 from gateway.handlers.shared_parameters import DIGEST, NODE_PATH, TASK, digest_of, version_of
-from gateway.handlers.storages.backup_jobs import RESULT_FIELDS, result_fields
+from gateway.handlers.storages.backup_jobs import RESULT_FIELDS, RUN, result_fields
 from gateway.handlers.storages.backups import option_values
 from gateway.operation import HandlingNode, Operation
 from gateway.option_schemas import option_parameters, typed_value
+from gateway.rpc_operation import rpc_operation
 from gateway.schema import Value, integer, many, record, text, words
+from kvorum._internal.recovery_sheet import recovery_sheet
 from kvorum.config.backup import COPY_JOB, COPY_OPTIONS, JOB_TYPES, VERIFY_JOB
 from kvorum.ids import node_resource
 from kvorum.v1 import backup_job_pb2 as pb
@@ -63,6 +65,10 @@ def _job_operations(job_type: str, noun: str) -> Iterator[Operation]:
     async def delete(call: Call) -> None:
         await call.agent.ask(pb.DeleteBackupJobRequest(id=call.text("id"), type=job_type))
 
+    async def run(call: Call) -> Value:
+        started = await call.agent.ask(pb.RunBackupJobRequest(id=call.text("id"), type=job_type))
+        return {"tasks": [*started.tasks], "errors": [*started.errors]}
+
     path, options = f"/cluster/jobs/{job_type}", option_parameters(table.values())
     item, edits = f"{path}/{{id}}", {"delete": words("Options to remove", optional=True), "digest": DIGEST}
     for method, route, summary, handler, rpc, more in (
@@ -85,6 +91,14 @@ def _job_operations(job_type: str, noun: str) -> Iterator[Operation]:
             {"parameters": {"id": _ID, **options, **edits}},
         ),
         ("DELETE", item, f"Delete a {noun} job", delete, "DeleteBackupJob", {"parameters": {"id": _ID}}),
+        (
+            "POST",
+            f"{item}/run",
+            f"Run a {noun} job now",
+            run,
+            "RunBackupJob",
+            {"parameters": {"id": _ID}, "result": RUN},
+        ),
     ):
         yield Operation(
             method=method, path=route, summary=summary, handler=handler, rpc=f"BackupJobService/{rpc}", **more
@@ -101,6 +115,23 @@ OPERATIONS = (
         place=HandlingNode.named,
         parameters={**NODE_PATH, **option_parameters(COPY_OPTIONS.values()), "storage": text()},
         result=TASK,
+    ),
+    rpc_operation(
+        "POST",
+        "/nodes/{node}/storage/{storage}/password",
+        "BackupService/ChangeRepositoryPassword",
+        "Change the password of a restic repository",
+        parameters={"storage": text(), "password": text("The new password", max_length=1024)},
+        result=TASK,
+    ),
+    rpc_operation(
+        "GET",
+        "/storage/{storage}/recovery-sheet",
+        "StorageService/GetStorage",
+        "Get the commands that read a restic storage's backups without the cluster",
+        parameters={"storage": text()},
+        result=text(),
+        respond=lambda found: recovery_sheet(found.storage.storage, found.storage.type, found.storage.options),
     ),
     *_job_operations(VERIFY_JOB, "verification"),
     *_job_operations(COPY_JOB, "copy"),

@@ -21,6 +21,8 @@ from kvorum.errors import Timeout
 from kvorum.ids import VMID_MAX, VMID_MIN, node_resource
 from kvorum.v1 import backup_pb2 as pb
 
+ALLOW_DAMAGED = flag("In a restore, try a backup that has failed verification or is suspect", optional=True)
+
 
 def option_values(call: Call, names: Iterable[str]) -> dict[str, str]:
     given = [name for name in names if call.has(name)]
@@ -59,6 +61,7 @@ async def restore(call: Call, kind: str, settings: Mapping[str, str]) -> Value:
         config=settings,
         ignore_unpack_errors=call.flag("ignore-unpack-errors"),
         live=call.flag("live-restore"),
+        allow_damaged=call.flag("allow-damaged"),
     )
     return (await call.agent.ask(request)).task
 
@@ -70,6 +73,7 @@ async def restore_disk(call: Call) -> Value:
         vmid=call.integer("vmid"),
         storage=call.text("storage"),
         bytes_per_second=1024 * call.integer("bwlimit"),
+        allow_damaged=call.flag("allow-damaged"),
     )
     return (await call.agent.ask(request)).task
 
@@ -218,6 +222,7 @@ OPERATIONS = (
             "disk": text("The disk's key in the backup, such as scsi1", max_length=40),
             "storage": text("Storage for the new volume"),
             "bwlimit": integer("Limit in KiB/s", optional=True, minimum=0, maximum=2**40),
+            "allow-damaged": ALLOW_DAMAGED,
         },
         result=TASK,
     ),

@@ -206,7 +206,9 @@ OPERATIONS = (
         method="GET", path=_CONTENT, summary="List the volumes on a storage", handler=show_all, rpc="VolumeService/ListVolumes",
         parameters={**_PATH, "content": text(optional=True), "vmid": VMID.as_optional()},
         result=many(record({**_VOLUME_FIELDS, "volid": text(), "content": text(), "vmid": integer(optional=True),
-                            "verification": record({"state": text(choices=("ok", "failed")), "upid": text()}, optional=True),
+                            "verification": record(
+                                {"state": text(choices=("ok", "failed", "suspect")), "upid": text()}, optional=True
+                            ),
                             "ctime": integer("Last change as Unix time in seconds", optional=True)})),
         place=HandlingNode.named,
     ),

@@ -10,6 +10,7 @@ import rich_click as click
 from kvorum import epochs
 from kvorum.cli._printing import print_result
 from kvorum.cli._references import naming_users
+from kvorum.cli.nodes._rebuild import rebuild
 from kvorum.cli.nodes.cpu_baseline import cpu_baseline
 from kvorum.cli.nodes.links import _pairs, link, link_option, print_links
 from kvorum.cli.nodes.options import CLUSTER_COMMANDS
@@ -33,7 +34,7 @@ def cluster() -> None:
     """
 
 
-for _command in (cpu_baseline, link, update, *CLUSTER_COMMANDS):
+for _command in (cpu_baseline, link, rebuild, update, *CLUSTER_COMMANDS):
     cluster.add_command(_command)
 
 

@@ -13,7 +13,15 @@ from kvorum.cli.arguments import wait_option
 from kvorum.cli.output import output_option, short
 from kvorum.cli.progress import finish
 from kvorum.cli.session import Session
-from kvorum.cli.storages.backup_common import given_values, result_texts, setting_options, show, time_text
+from kvorum.cli.storages.backup_common import (
+    _finish_all,
+    _run_as_job,
+    given_values,
+    result_texts,
+    setting_options,
+    show,
+    time_text,
+)
 from kvorum.cli.storages.backup_upkeep import copy, copy_job, verify_job
 from kvorum.cli.storages.volume import node_option
 from kvorum.config.backup import (  # noqa: F401 - released names
@@ -25,13 +33,16 @@ from kvorum.config.backup import (  # noqa: F401 - released names
     BackupOptions,
     parse_options,
 )
-from kvorum.errors import InvalidInput, KvorumError, NotFound, PermissionDenied, Refused, TaskFailed, Timeout
+from kvorum.errors import InvalidInput, KvorumError, NotFound, PermissionDenied, Refused
 
 if TYPE_CHECKING:
     from kvorum.v1.backup_job_pb2 import BackupJob
 
 _archive = click.argument("archive")
 _storage = click.option("--storage", default="", help="Storage for the disks. Default: their original storages.")
+_allow_damaged = click.option(
+    "--allow-damaged", is_flag=True, help="Try a backup that has failed verification or is suspect."
+)
 _vmid = click.option("--vmid", default=0, type=click.IntRange(0, 999_999_999), help="Only this guest's backups.")
 
 
@@ -64,13 +75,6 @@ def _check_selection(session: Session, name: str) -> "BackupJob":
     return found
 
 
-def _wait_quietly(session: Session, upid: str) -> None:
-    while True:
-        with suppress(Timeout):
-            session.client.tasks.wait(upid)
-            return
-
-
 def _run(session: Session, values: Mapping[str, str], node: str, *, wait: bool, output: str) -> None:
     """Start a backup on each node that has selected guests. One node's failure does not affect the others."""
     options, tasks, errors = parse_options(values), [], []
@@ -84,16 +88,7 @@ def _run(session: Session, values: Mapping[str, str], node: str, *, wait: bool, 
             tasks.append(session.client.backups.create(options, node=name))
         except KvorumError as error:
             errors.append(error)
-    for upid in filter(None, tasks):
-        try:
-            if wait and options.flag("quiet"):
-                _wait_quietly(session, upid)
-            else:
-                finish(session, upid, wait=wait, output=output)
-        except TaskFailed as error:
-            errors.append(error)
-    if errors:
-        raise errors[0] if len(errors) == 1 else TaskFailed("; ".join(one.message for one in errors))
+    _finish_all(session, tasks, errors, wait=wait, output=output, quiet=options.flag("quiet"))
     if not any(tasks):
         raise NotFound("no guest matches the selection", remedy="see 'kvorum guest list'")
 
@@ -160,10 +155,16 @@ def list_backups(session: Session, storage: str, vmid: int, node: str, output: s
     """
     found = session.client.volumes.list(storage, node=node, content="backup", vmid=vmid)
     rows = [
-        (one.volid, f"{one.size_bytes / 2**20:.1f}M", "yes" if one.protected else "no", " ".join(one.notes.split()))
+        (
+            one.volid,
+            f"{one.size_bytes / 2**20:.1f}M",
+            "yes" if one.protected else "no",
+            one.verification.state or "-",
+            " ".join(one.notes.split()),
+        )
         for one in found
     ]
-    show(found, output, "archive size protected notes", rows)
+    show(found, output, "archive size protected verified notes", rows)
 
 
 @backup.command("restore")
@@ -176,6 +177,7 @@ def list_backups(session: Session, storage: str, vmid: int, node: str, output: s
 @click.option("--start", is_flag=True, help="Start the guest afterwards.")
 @click.option("--live-restore", "live", is_flag=True, help="Start a VM at once, and restore its disks while it runs.")
 @click.option("--ignore-unpack-errors", is_flag=True, help="Skip a container's files that cannot be created.")
+@_allow_damaged
 @click.option("--pool", default="", help="Add the new guest to this pool.")
 @click.option("--bwlimit", default=0, type=click.IntRange(0, 2**40), help="Limit in KiB/s.")
 @node_option
@@ -213,12 +215,13 @@ def restore(
 @click.argument("disk")
 @click.argument("vmid", type=click.IntRange(100, 999_999_999))
 @click.option("--storage", required=True, help="Storage for the new volume.")
+@_allow_damaged
 @click.option("--bwlimit", default=0, type=click.IntRange(0, 2**40), help="Limit in KiB/s.")
 @wait_option
 @output_option
 @click.pass_obj
 def restore_disk(
-    session: Session, archive: str, disk: str, vmid: int, storage: str, bwlimit: int, wait: bool, output: str
+    session: Session, /, archive: str, disk: str, vmid: int, bwlimit: int, wait: bool, output: str, **given: Any
 ) -> None:
     """Add DISK from a VM's ARCHIVE to the existing VM VMID, as an unused disk.
 
@@ -227,7 +230,7 @@ def restore_disk(
       kvorum backup restore-disk vault:backup/vzdump-qemu-100-2026_01_31-21_00_00.vma scsi1 100 --storage local
     """
     backups = session.client.backups
-    upid = backups.restore_disk(_place(archive), disk, vmid, storage=storage, bytes_per_second=1024 * bwlimit)
+    upid = backups.restore_disk(_place(archive), disk, vmid, bytes_per_second=1024 * bwlimit, **given)
     finish(session, upid, wait=wait, output=output)
 
 
@@ -465,7 +468,7 @@ def delete_job(session: Session, name: str) -> None:
 @output_option
 @click.pass_obj
 def run_job(session: Session, name: str, wait: bool, output: str) -> None:
-    """Run a backup job now.
+    """Run a backup job now, and record the result as its last run.
 
     \b
     Example:
@@ -474,6 +477,8 @@ def run_job(session: Session, name: str, wait: bool, output: str) -> None:
     found = session.client.backups.jobs(name)[0]
     if found.problem:
         raise Refused(found.problem)
+    if _run_as_job(session, name, "", "", wait=wait, output=output, quiet=BackupOptions(found.options).flag("quiet")):
+        return
     options = {key: value for key, value in found.options.items() if key in BACKUP_OPTIONS}
     if "vmid" in options and found.vmids:  # without the guests that were deleted
         options["vmid"] = ",".join(map(str, found.vmids))

@@ -1,13 +1,17 @@
 """The options and tables that the commands for backups and jobs share."""
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 import rich_click as click
 
 from kvorum.cli._printing import print_result
+from kvorum.cli.progress import finish
+from kvorum.cli.session import Session
 from kvorum.config.options import APPLIED, Option
+from kvorum.errors import KvorumError, PermissionDenied, TaskFailed, Timeout, Unsupported
 
 if TYPE_CHECKING:
     from kvorum.v1.backup_job_pb2 import BackupCoverage, BackupJob
@@ -37,6 +41,40 @@ def given_values(given: Mapping[str, Any]) -> dict[str, str]:
         for key, value in given.items()
         if value not in (None, ())
     }
+
+
+def _finish_all(
+    session: Session, tasks: Sequence[str], errors: list[KvorumError], *, wait: bool, output: str, quiet: bool = False
+) -> None:
+    """Follow several tasks, and then raise their errors together with the given ones."""
+    for upid in filter(None, tasks):
+        try:
+            if wait and quiet:
+                _wait_quietly(session, upid)
+            else:
+                finish(session, upid, wait=wait, output=output)
+        except TaskFailed as error:
+            errors.append(error)
+    if errors:
+        raise errors[0] if len(errors) == 1 else TaskFailed("; ".join(one.message for one in errors))
+
+
+def _wait_quietly(session: Session, upid: str) -> None:
+    while True:
+        with suppress(Timeout):
+            session.client.tasks.wait(upid)
+            return
+
+
+def _run_as_job(session: Session, name: str, job_type: str, node: str, **options: Any) -> bool:
+    """Run a job on the server. Returns False if the user may not, or if the cluster is too old for that."""
+    try:
+        started = session.client.backups.run_job(name, job_type=job_type, node=node)
+    except (PermissionDenied, Unsupported) as error:
+        click.echo(f"warning: this run is not recorded as the job's: {error.message}", err=True)
+        return False
+    _finish_all(session, started.tasks, [TaskFailed(text) for text in started.errors], **options)
+    return True
 
 
 def time_text(time_s: int) -> str:

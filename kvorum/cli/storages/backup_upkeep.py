@@ -9,7 +9,7 @@ from kvorum.cli.arguments import wait_option
 from kvorum.cli.output import output_option
 from kvorum.cli.progress import finish
 from kvorum.cli.session import Session
-from kvorum.cli.storages.backup_common import given_values, result_texts, setting_options, show, time_text
+from kvorum.cli.storages.backup_common import _run_as_job, given_values, result_texts, setting_options, show, time_text
 from kvorum.cli.storages.volume import node_option
 from kvorum.config.backup import COPY_JOB, COPY_OPTIONS, JOB_TYPES, VERIFY_JOB
 from kvorum.errors import Refused
@@ -83,15 +83,15 @@ def _job_group(job_type: str, noun: str, settings: str) -> click.Group:
     def delete_job(session: Session, name: str) -> None:
         session.client.backups.delete_job(name, job_type=job_type)
 
-    @group.command("run", help=described(f"Run a {noun} job now, on one node.", "run weekly"))
+    @group.command("run", help=described(f"Run a {noun} job now, and record the result as its last run.", "run weekly"))
     @click.argument("name")
     @node_option
     @wait_option
     @output_option
     @click.pass_obj
     def run_job(session: Session, name: str, node: str, wait: bool, output: str) -> None:
-        upid = _start(session, job_type, name, node)
-        finish(session, upid, wait=wait, output=output)
+        if not _run_as_job(session, name, job_type, node, wait=wait, output=output):
+            finish(session, _start(session, job_type, name, node), wait=wait, output=output)
 
     return group
 

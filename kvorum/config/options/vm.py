@@ -236,7 +236,7 @@ _GENERAL = (
     Option("migrate_speed", "integer", "Migration limit in MiB/s.", default="0", minimum=0, maximum=10**9,
            privilege=GENERAL, change="immediate"),
     Option("vmstate", "string", "", internal=True, refers_to="volume"),
-    *(Option(name, "string", "", internal=True) for name in ("meta", "runningmachine", "runningcpu")),
+    *(Option(name, "string", "", internal=True) for name in ("meta", "runningmachine", "runningcpu", "restoring")),
 )
 # fmt: on
 

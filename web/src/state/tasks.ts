@@ -16,6 +16,7 @@ const TITLES: Record<string, string> = {
   restoretest: "Restore test",
   selftest: "Self-test",
   selftestreset: "Failover drill",
+  changepassword: "Change repository password",
   restoreconfig: "Restore configuration",
   imgcopy: "Upload",
   imgdel: "Delete volume",

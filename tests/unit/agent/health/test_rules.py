@@ -73,6 +73,14 @@ def test_backups(guest, job, after_s, expected):
     assert backups(guest, job, after_s) == expected
 
 
+@pytest.mark.parametrize(("job", "storage", "expected"), [("", "nas", 1), ("local", "nas", 1), ("", "offsite", 0)])
+def test_only_a_success_to_the_same_storage_ends_a_failure(job, storage, expected):
+    guest = history((60, FAILED, "nightly", "offsite"))
+    for after_s in range(900, 905):
+        guest = guest.with_run(Run(NIGHT + after_s, OK, job=job, storage=storage), now_s=NIGHT + HOUR)
+    assert backups(guest, history((0, FAILED, "", "offsite")), HOUR) == ["backup-failed/100"] * expected
+
+
 def test_overdue_guests_are_those_that_a_check_of_each_finds():
     rng = random.Random(33)
     for text in ("*/30 UTC", "daily UTC", "mon..fri 2:30 UTC", "weekly UTC", "2020-01-01 UTC"):

@@ -44,7 +44,6 @@ function actions(backup: Backup, vmid?: number): Action[] {
     },
     {
       label: "Browse files",
-      disabled,
       run: () => showDialog("Files", <Files path={path} volume={volume} isVm={isVm(backup)} />, true),
     },
     {
@@ -134,7 +133,11 @@ function Verification({ verification }: Backup) {
   const [, node, ...fields] = verification.upid.split(":");
   // A backup server's UPID has one more field before the start time.
   const time = dateTime(Number.parseInt(fields.at(-5) ?? "", 16));
-  const badge = verification.state === "ok" ? <Badge tone="ok">Verified</Badge> : <Badge tone="error">Failed</Badge>;
+  const badge = {
+    ok: <Badge tone="ok">Verified</Badge>,
+    failed: <Badge tone="error">Failed</Badge>,
+    suspect: <Badge tone="warning">Suspect</Badge>,
+  }[verification.state];
   if (!nodes.value.some((entry) => entry.node === node) || fields.at(-4) !== "verifybackups") {
     return <span title={time}>{badge}</span>;
   }

@@ -1,6 +1,6 @@
-import { get, type Params, post, type Row, url, useApi } from "@/api";
+import { get, type Params, type Row, url, useApi } from "@/api";
 import { dateTime } from "@/lib/format";
-import { guests, needs, onlineNodes } from "@/state";
+import { needs } from "@/state";
 import {
   CrudTable,
   type Field,
@@ -8,15 +8,14 @@ import {
   isChecked,
   listOptions,
   nodeOptions,
-  runRequest,
-  toast,
   updateParams,
   type Values,
 } from "@/ui";
 import { Coverage } from "./Coverage";
-import { type BackupOptions, backupFields, backupStorages, loadOptions, OPTIONS_PATH, selectsGuests } from "./fields";
+import { type BackupOptions, backupFields, backupStorages, OPTIONS_PATH } from "./fields";
 import { showIncludedVolumes } from "./IncludedVolumes";
 import { LastResult, lastSuccess } from "./results";
+import { runNow } from "./runNow";
 import { UpkeepJobs } from "./UpkeepJobs";
 
 type Job = Row<"/cluster/backup"> & Params;
@@ -49,17 +48,6 @@ async function load({ id }: Job): Promise<Values> {
 const toUpdate = (values: Values, initial: Values) =>
   updateParams({ vmid: "", pool: "", exclude: "", ...values }, initial);
 
-async function runNow(job: Job) {
-  const [values, { backup }] = await Promise.all([load(job), loadOptions()]);
-  const options = Object.fromEntries(backup.flatMap(({ name }) => (selectsGuests(name) ? [] : [[name, values[name]]])));
-  const owners = new Set<unknown>(guests.value.filter(({ vmid }) => job.guests.includes(vmid)).map(({ node }) => node));
-  if (!owners.size && job["cluster-config"]) owners.add(job.node ?? onlineNodes.value[0]);
-  if (!owners.size) toast("The job selects no guests.");
-  await Promise.all(
-    [...owners].map((node) => runRequest(post(url`/nodes/${node}/vzdump`, { ...options, vmid: job.guests.join() }))),
-  );
-}
-
 export default function Jobs() {
   const options = useApi<BackupOptions>(OPTIONS_PATH, {}, { live: false }).data;
   const disabled = needs("/", "Sys.Modify") || (options ? undefined : "Loading");
@@ -76,7 +64,11 @@ export default function Jobs() {
         toUpdate={toUpdate}
         removal={({ id }) => `${id} no longer runs. Its backups stay.`}
         actions={(job) => [
-          { label: "Run now", disabled: disabled || job.problem, run: () => runNow(job) },
+          {
+            label: "Run now",
+            disabled: disabled || job.problem,
+            run: () => runNow("/cluster/backup", job.id, "The job backs up its guests and prunes older backups."),
+          },
           { label: "Show disks", run: () => showIncludedVolumes(job.id) },
         ]}
         columns={[

@@ -18,6 +18,7 @@ import {
 import { BANDWIDTH, CORES, defaultPool, guestById, MEMORY, POOL, toKib, VMID } from "../guest/fields";
 import { confirmId, diskNames, Losses, loadLosses, protection } from "../guest/losses";
 import { withRules } from "../guest/rules";
+import { damageFields } from "./damage";
 
 type Backup = Row<"/nodes/{node}/storage/{storage}/content">;
 type GuestType = Guest["type"];
@@ -151,7 +152,7 @@ export async function restore(storage: Storage, backup: Backup, vmid?: number) {
       vmid: vmid ?? Number(await get("/cluster/nextid")),
       pool: defaultPool(original?.pool),
     },
-    fields: await withRules(type, fields(storage, type)),
+    fields: await withRules(type, [...fields(storage, type), ...damageFields(backup)]),
     blocked: (values) => {
       const target = targetOf(values);
       // The restore itself creates and locks the guest, but the reason is not shown while it runs.

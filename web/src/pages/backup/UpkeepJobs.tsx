@@ -1,17 +1,27 @@
 /** The jobs that verify stored backups and copy them to a second repository. */
-import { type Params, post, type Row, url } from "@/api";
+import type { Params, Row } from "@/api";
 import { dateTime } from "@/lib/format";
-import { onlineNodes, storages } from "@/state";
-import { CrudTable, type Field, guestOptions, nodeOptions, optionFields, runRequest } from "@/ui";
+import { CrudTable, type Field, guestOptions, nodeOptions, optionFields } from "@/ui";
 import { type BackupOptions, backupStorages } from "./fields";
 import { LastResult, lastSuccess } from "./results";
+import { runNow } from "./runNow";
 
 type Job = Row<"/cluster/jobs/copy"> & Params;
 type Kind = "verify" | "copy";
 
 const TEXTS = {
-  verify: { title: "Verification jobs", noun: "verification job", schedule: "sat 06:00" },
-  copy: { title: "Copy jobs", noun: "copy job", schedule: "05:00" },
+  verify: {
+    title: "Verification jobs",
+    noun: "verification job",
+    schedule: "sat 06:00",
+    effect: "The job reads and checks the backups that are due.",
+  },
+  copy: {
+    title: "Copy jobs",
+    noun: "copy job",
+    schedule: "05:00",
+    effect: "The job copies new backups and prunes the target.",
+  },
 };
 
 const fields = (options: BackupOptions, kind: Kind): Field[] => [
@@ -25,21 +35,6 @@ const fields = (options: BackupOptions, kind: Kind): Field[] => [
   }),
 ];
 
-/** Run a job on the nodes that its schedule would use. */
-async function runNow(job: Job, kind: Kind) {
-  const entries = storages.value.filter(
-    ({ storage, node }) => storage === job.storage && onlineNodes.value.includes(node) && (job.node ?? node) === node,
-  );
-  const params = kind === "copy" ? { target: job.target, vmid: job.vmid, "prune-backups": job["prune-backups"] } : {};
-  await Promise.all(
-    entries
-      .slice(0, entries[0]?.shared ? 1 : undefined)
-      .map(({ node, storage }) =>
-        runRequest(post(url`/nodes/${node}/storage/${storage}/${kind === "copy" ? "copybackups" : "verify"}`, params)),
-      ),
-  );
-}
-
 export function UpkeepJobs({ options, disabled }: { options?: BackupOptions; disabled?: string }) {
   const table = (kind: Kind) => (
     <CrudTable<Job>
@@ -50,7 +45,13 @@ export function UpkeepJobs({ options, disabled }: { options?: BackupOptions; dis
       disabled={disabled}
       fields={() => (options ? fields(options, kind) : [])}
       removal={({ id }) => `${id} no longer runs. No backup is removed.`}
-      actions={(job) => [{ label: "Run now", disabled: disabled || job.problem, run: () => runNow(job, kind) }]}
+      actions={(job) => [
+        {
+          label: "Run now",
+          disabled: disabled || job.problem,
+          run: () => runNow(`/cluster/jobs/${kind}`, job.id, TEXTS[kind].effect),
+        },
+      ]}
       columns={[
         { title: "Name", value: "id" },
         { title: "Schedule", value: "schedule", secondary: true },

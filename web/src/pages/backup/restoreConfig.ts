@@ -22,7 +22,7 @@ export function restoreConfig({ node }: Storage, archive: string) {
     blocked: ({ automation }) =>
       automation === "0" &&
       guests.value.length > 0 &&
-      "The settings can be restored only to a cluster without guests. Restore single files under Config history.",
+      "The settings can be restored only to a cluster without guests. Run kvorum cluster rebuild instead, which overwrites nothing.",
     request: (values) => post(url`/nodes/${node}/vzdump/restore-config`, { archive, ...values }),
   });
 }

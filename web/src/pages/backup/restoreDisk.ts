@@ -2,10 +2,12 @@ import { get, post, type Storage, url } from "@/api";
 import { guestLabel, guests } from "@/state";
 import { openForm, storageOptions } from "@/ui";
 import { BANDWIDTH, guestById, toKib } from "../guest/fields";
+import { damageFields } from "./damage";
 import type { Backup } from "./sources";
 
 /** Add one disk of a VM's backup to an existing VM. `vmid` is the suggested one. */
-export async function restoreDisk(storage: Storage, { volid: archive, vmid: original }: Backup, vmid?: number) {
+export async function restoreDisk(storage: Storage, backup: Backup, vmid?: number) {
+  const { volid: archive, vmid: original } = backup;
   const config = await get<string>(url`/nodes/${storage.node}/vzdump/extractconfig`, { volume: archive });
   const disks = [...config.matchAll(/^#qmdump#map:(\w+):/gm)].map(([, key]) => key);
   const vms = guests.value.filter(({ type, node }) => type === "qemu" && (storage.shared || node === storage.node));
@@ -31,6 +33,7 @@ export async function restoreDisk(storage: Storage, { volid: archive, vmid: orig
         options: (values) => storageOptions(guestById(values.vmid)?.node ?? storage.node, "images"),
       },
       BANDWIDTH,
+      ...damageFields(backup),
     ],
     request: ({ vmid: target, bwlimit, ...values }) =>
       post(url`/nodes/${guestById(target)?.node}/qemu/${target}/restore-disk`, {

@@ -17,6 +17,7 @@ import {
   withUsers,
 } from "@/ui";
 import { PICKERS, STORAGE_NAME } from "./pickers";
+import { passwordFields, repositoryActions } from "./repository";
 import { CONTENT, contentText, type StorageType, typeLabel, useStorageTypes } from "./types";
 
 type Definition = Row<"/storage"> & { content?: string; nodes?: string; disable?: number; problems?: string[] };
@@ -34,6 +35,11 @@ function fieldsOf({ type = "", options = [] }: Partial<StorageType> = {}, isNew 
       },
       nodes: { type: "multiselect", options: nodeOptions },
       "trash-days": { default: isNew ? 2 : undefined },
+    }).flatMap((field) => {
+      if (type !== "restic" || field.name !== "password") return field;
+      return isNew
+        ? passwordFields("Password")
+        : { ...field, hint: "Must open the repository. To set a new one, use Change password." };
     }),
   ];
 }
@@ -45,7 +51,7 @@ function add(type: StorageType) {
     title: `Add storage: ${type.label}`,
     submitLabel: "Add",
     fields: fieldsOf(type, true),
-    request: (values) => post("/storage", { type: type.type, ...values }),
+    request: ({ repeated, ...values }) => post("/storage", { type: type.type, ...values }),
     onDone,
   });
 }
@@ -105,6 +111,7 @@ export default function Storages() {
         }
         actions={(row) => [
           { label: "Edit", disabled: disabled || (!types.length && "Loading"), run: () => edit(row, types) },
+          ...(row.type === "restic" ? repositoryActions(row.storage, disabled) : []),
           { label: "Remove", disabled, danger: true, run: () => remove(row) },
         ]}
         columns={[

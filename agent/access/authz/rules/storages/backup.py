@@ -11,12 +11,22 @@ from agent.access.authz import acl_paths as ask
 from agent.access.authz import volumes
 from agent.access.authz.guest_options import HOST_ACCESS, on_guest
 from agent.access.authz.requirements import PerRequest, Principal, Requirement, all_of, any_of, perm
-from agent.access.authz.rule import AUTHENTICATED, CHANGES_CLUSTER, ROOT, SEES_CLUSTER, SEES_STORAGE, service, users
+from agent.access.authz.rule import (
+    AUTHENTICATED,
+    CHANGES_CLUSTER,
+    ROOT,
+    SEES_CLUSTER,
+    SEES_STORAGE,
+    service,
+    users,
+)
 from kvorum.backup_names import parse_backup_name
 from kvorum.config.backup import BACKUP_OPTIONS, COPY_JOB, parse_options
 from kvorum.config.properties import split_list
 from kvorum.config.user_cfg import parse_pool_name
 from kvorum.ids import parse_vmid
+
+from .storage import MANAGES_STORAGES
 
 _READING = (
     "Datastore.Allocate on the backup's storage, or Datastore.AllocateSpace there and VM.Backup on its guest; "
@@ -151,11 +161,15 @@ RULES = service(
     PlanPrune=users(SEES_STORAGE, prune=_visible_marks),
     PruneBackups=users(_MAY_PRUNE),
     RestoreClusterConfig=ROOT,
+    PlanRebuild=ROOT,
+    RebuildCluster=ROOT,
+    ChangeRepositoryPassword=users(MANAGES_STORAGES),
 ) | service(
     "BackupJobService",
     ListBackupJobs=users(SEES_CLUSTER),
     CreateBackupJob=_JOB,
     UpdateBackupJob=_JOB,
+    RunBackupJob=_JOB,
     DeleteBackupJob=users(CHANGES_CLUSTER),
     ListBackupCoverage=users(AUTHENTICATED, prune=_visible_guests),
 )

@@ -1,0 +1,242 @@
+"""Damage, repair, locks, passwords and full disks, with the restic on PATH. Run it with 0.14 and with 0.17 or later."""
+
+import asyncio
+import io
+import random
+import shutil
+import subprocess
+import tarfile
+import time
+
+import pytest
+
+from agent.backup import prune, repair, verifications
+from agent.backup.copies import copy_backups
+from agent.datacenter import storage_config
+from agent.storage import Storages
+from agent.storage.drivers import restic_repair
+from agent.storage.environment import Environment
+from agent.tasks.handle import run_as
+from kvorum.config.backup import BackupOptions
+from kvorum.errors import CommandFailed, NotFound, Refused
+
+from support import restic
+from support.guest_fakes import FakeHandle, FakeStore, fake_host
+from support.small_disk import small_disk
+
+soak = pytest.mark.soak
+
+
+class Site:
+    def __init__(self, root):
+        self.root = root
+        self.store = FakeStore()
+        self.handle = FakeHandle()
+        self.handle.upid = f"UPID:n1:00000001:00000001:{int(time.time()):08X}:verifybackups::root@pam:"
+        text = ""
+        for name in ("vault", "offsite"):
+            restic.make_repository(root / name)
+            self.store._put(f"priv/storage/{name}.pw", restic.PASSWORD.encode(), placed=True)
+            text += f"restic: {name}\n\trepository {root / name}\n\tshared 1\n\n"
+        self.store._put("storage.cfg", text.encode(), placed=True)
+        self.storages = Storages.parse(text, "n1", Environment(self.read, write_secret=self.write))
+        self.host = fake_host(self.store, node="n1", storages=self.storages)
+        self.driver = self.storages.driver("vault")
+
+    async def read(self, path):
+        try:
+            return (await self.store.get(path)).content
+        except NotFound:
+            return None
+
+    async def write(self, path, content):
+        self.store._put(path, content, placed=True)
+
+    async def back_up(self, day, *seeds):
+        """Store an archive with 3 MiB for each seed."""
+        with tarfile.open(path := self.root.parent / f"{self.root.name}.tar", "w") as archive:
+            member = tarfile.TarInfo("data")
+            member.size = len(seeds) * 3 << 20
+            archive.addfile(member, io.BytesIO(b"".join(random.Random(seed).randbytes(3 << 20) for seed in seeds)))
+        name = f"backup/vzdump-lxc-100-2026_01_{day:02}-00_00_00.tar"
+        await self.driver.store(name, [path], notes="", is_protected=False)
+        return f"vault:{name}"
+
+    def packs(self):
+        return set(self.root.glob("vault/data/*/*"))
+
+    def locks(self):
+        return [*self.root.glob("vault/locks/*")]
+
+    async def states(self, storage="vault"):
+        return [
+            verifications.state_of(one) for one in await verifications.list_backups(self.host, self.storages, storage)
+        ]
+
+    async def verify(self, archive=""):
+        await verifications.verify_all(self.host, self.handle, storage="vault", archive=archive)
+
+    async def prune(self, retention):
+        run_as(self.handle)
+        await prune.remove(self.host, self.handle, "vault", await prune.plan(self.host, "vault", retention, bool))
+
+
+@pytest.fixture
+def site(tmp_path):
+    return Site(tmp_path / "site")
+
+
+def damage(packs, offset=100):
+    with max(packs, key=lambda path: path.stat().st_size).open("r+b") as pack:
+        pack.seek(offset)
+        pack.write(b"damage")
+
+
+@soak
+@pytest.mark.parametrize("has_data", [True, False])
+async def test_the_next_backup_repairs_and_no_damaged_one_displaces_a_good_one(site, has_data):
+    first = await site.back_up(1, 1)
+    before = site.packs()
+    second = await site.back_up(2, 2)
+    damage(site.packs() - before)
+    with pytest.raises(CommandFailed, match="1 backup"):
+        await site.verify()
+    await site.prune("keep-last=1")
+    assert await site.states() == ["ok", "failed"]
+    await verifications.require_trusted(site.host, first)
+    with pytest.raises(Refused, match="failed verification"):
+        await verifications.require_trusted(site.host, second)
+    assert await repair.drop_damage(site.host, site.handle, "vault") == ""
+    await site.back_up(3, 2 if has_data else 3)
+    assert await repair.recheck(site.host, site.handle, "vault") == ([] if has_data else [second])
+    assert await site.states() == ["ok", "ok" if has_data else "failed", ""]
+    assert len([*site.root.glob("vault/damaged-packs/*/*")]) == 1
+    await site.prune("keep-last=1")
+    await site.verify()
+    assert await site.states() == ["ok"] and not site.locks()
+
+
+@soak
+async def test_a_repair_never_harms_an_intact_backup(site):
+    await site.back_up(1, 1, 2, 3, 4)
+    damage(site.packs())
+    # This uses only the end of the damaged pack, or others.
+    intact = await site.back_up(2, 5, 2, 3, 4)
+    with pytest.raises(CommandFailed, match="1 backup"):
+        await site.verify()
+    problem = await repair.drop_damage(site.host, site.handle, "vault")
+    assert problem == "" if await restic_repair.salvages(site.driver) else "is intact" in problem
+    await site.verify(intact)
+
+
+@soak
+async def test_unread_backups_of_a_guest_with_a_damaged_one_are_suspect(site):
+    await site.back_up(1, 1)
+    before = site.packs()
+    second = await site.back_up(2, 2)
+    damage(site.packs() - before)
+    with pytest.raises(CommandFailed):
+        await site.verify(second)
+    assert await site.states() == ["suspect", "failed"]
+
+
+async def test_a_prune_waits_for_a_reader_and_says_so(site):
+    await site.back_up(1, 1)
+    await site.back_up(2, 1)
+    async with site.driver.reading():
+        pruning = asyncio.create_task(site.prune("keep-last=1"))
+        while not any("waiting for storage vault" in line for line in site.handle.lines):
+            assert not (await asyncio.wait([pruning], timeout=0.1))[0]
+        assert len(await site.states()) == 2
+    await pruning
+    assert len(await site.states()) == 1 and not site.locks()
+
+
+@soak
+async def test_a_cancelled_prune_leaves_no_lock(site):
+    await site.back_up(1, 1)
+    pruning = asyncio.create_task(site.prune("keep-last=1"))
+    while not [one for one in site.locks() if "tmp" not in one.name]:
+        await asyncio.sleep(0.005)
+    pruning.cancel()
+    await asyncio.wait([pruning])
+    assert pruning.cancelled() and not site.locks()
+
+
+@soak
+async def test_a_read_only_repository_is_read_without_a_lock(tmp_path):
+    with small_disk(tmp_path / "disk", 20) as disk:
+        site = Site(disk)
+        archive = await site.back_up(1, 1)
+        subprocess.run(["mount", "-o", "remount,ro", disk], check=True)
+        async with asyncio.timeout(30):
+            await site.verify(archive)
+        assert await site.states() == ["ok"]
+
+
+@soak
+async def test_a_prune_frees_space_on_a_full_disk(tmp_path):
+    with small_disk(tmp_path / "disk", 80) as disk:
+        site = Site(disk)
+        await site.driver.prepare()
+        await site.back_up(1, 1, 2, 3, 4)
+        await site.back_up(2, 5, 6)
+        await site.back_up(3, 1, 2)
+        subprocess.run(["dd", "if=/dev/zero", f"of={disk}/other", "bs=4k"], capture_output=True, check=False)
+        assert shutil.disk_usage(disk).free == 0
+        await site.prune("keep-last=1")
+        assert sum(pack.stat().st_size for pack in site.packs()) < 14 << 20
+        await site.verify()
+
+
+@soak
+async def test_a_deletion_that_the_repository_refuses_fails(site):
+    archive = await site.back_up(1, 1)
+    (snapshot,) = site.root.glob("vault/snapshots/*")
+    # A mount point cannot be deleted.
+    subprocess.run(["mount", "--bind", snapshot, snapshot], check=True)
+    subprocess.run(["mount", "-o", "remount,bind,ro", snapshot], check=True)
+    try:
+        with pytest.raises(CommandFailed):
+            await site.driver.free(archive.partition(":")[2])
+    finally:
+        subprocess.run(["umount", snapshot], check=True)
+
+
+@soak
+async def test_a_copy_is_protected_once_its_original_is(site):
+    options = BackupOptions({"storage": "vault", "target": "offsite", "prune-backups": "keep-last=1"})
+    first = await site.back_up(1, 1)
+    await copy_backups(site.host, site.handle, options)
+    await site.storages.annotate(first, is_protected=True)
+    await site.back_up(2, 1)
+    await copy_backups(site.host, site.handle, options)
+    assert sorted(one.is_protected for one in await site.storages.list("offsite")) == [False, True]
+
+
+async def test_a_password_is_stored_only_if_it_opens_the_repository(site):
+    for options, deleted in (
+        ({"password": "wrong"}, []),
+        ({"password": "wrong", "disable": "1"}, []),
+        ({}, ["password"]),
+    ):
+        with pytest.raises(Refused, match="password"):
+            await storage_config.update_storage(site.host, "vault", options, deleted)
+    with pytest.raises(Refused, match="has no password"):
+        await storage_config.add_storage(site.host, "new", "restic", {"repository": str(site.root / "new")})
+    await storage_config.update_storage(site.host, "vault", {"password": f"{restic.PASSWORD} "})
+    assert await site.read("priv/storage/vault.pw") == restic.PASSWORD.encode()
+    await site.storages.status("vault")
+    await site.write("priv/storage/vault.pw", b"edited")
+    with pytest.raises(CommandFailed, match="wrong password"):
+        await site.storages.status("vault")
+
+
+@soak
+async def test_changing_the_password_replaces_the_key(site):
+    await site.back_up(1, 1)
+    await site.driver.change_password("another")
+    assert await site.read("priv/storage/vault.pw") == b"another" and await site.states() == [""]
+    assert len([*site.root.glob("vault/keys/*")]) == 1
+    with pytest.raises(Refused, match="wrong password"):
+        await storage_config.update_storage(site.host, "vault", {"password": restic.PASSWORD})
