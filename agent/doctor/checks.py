@@ -236,7 +236,7 @@ def _certificates(facts: Facts) -> Iterator[Check]:
     if facts.identity is None:
         return
     fixes = {
-        "CA": "check the clock and /var/lib/kvorum/pki/ca.pem; an expired CA requires a new cluster",
+        "CA": "check the clock, then run 'kvorum certificate renew-ca'",
         "node": "check the clock; kvorum-agent renews it, or logs why it cannot",
         "HTTPS": "check the clock, or replace it with 'kvorum certificate'",
     }

@@ -166,7 +166,7 @@ def of_certificate(node: str, name: str, period: tuple[datetime, datetime], now:
         return None
     verb = "expires" if left > timedelta() else "expired"
     remedy = {
-        "CA": "Check the node's clock; an expired CA requires a new cluster.",
+        "CA": "Check the node's clock, then run 'kvorum certificate renew-ca'.",
         "node": "Check the node's clock and the agent's log, which says why it cannot be renewed.",
         "HTTPS": "Renew or replace the certificate.",
     }[name]

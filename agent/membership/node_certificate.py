@@ -1,10 +1,12 @@
 """Renews the node's certificate with the cluster CA. This reads only the local replica, so it needs no quorum.
 
-The key is kept, so that one atomic file replacement completes the renewal. clusterfs reloads the file by itself.
+The key is kept, so that one atomic file replacement completes the renewal. clusterfs reloads the file by itself. A node
+also takes over a renewed CA certificate from the store, and then renews its own, which names the CA's fingerprint.
 """
 
 import asyncio
 import logging
+from contextlib import suppress
 from datetime import datetime, timedelta
 
 from cryptography.hazmat.primitives import serialization
@@ -14,7 +16,7 @@ from agent.pki import certificates, key_files
 from kvorum.errors import KvorumError, Refused
 from kvorum.node import Identity, Pki, write_atomically
 
-from .core import MembershipContext, authority
+from .core import CA_CERTIFICATE, MembershipContext, authority
 
 log = logging.getLogger(__name__)
 
@@ -23,10 +25,11 @@ RENEW_BEFORE = timedelta(days=365)
 RELOAD_BEFORE = timedelta(days=30)
 CHECK_INTERVAL_S = 60.0
 RETRY_S = 3.0
+RENEW = "run 'kvorum certificate renew-ca'"
 
 
-async def maintain(core: MembershipContext) -> None:
-    """Keep the node's certificate valid. Runs until cancelled."""
+async def maintain(core: MembershipContext, wake: asyncio.Event) -> None:
+    """Keep the node's certificate valid, checking early when woken. Runs until cancelled."""
     # The certificate that the listener still uses after a renewal.
     replaced = b""
     reported = ""
@@ -39,14 +42,16 @@ async def maintain(core: MembershipContext) -> None:
             if str(error) != reported:
                 log.warning("cannot renew the node certificate: %s", error)
             reported = str(error)
-        await asyncio.sleep(RETRY_S if reported else CHECK_INTERVAL_S)
+        with suppress(TimeoutError):
+            await asyncio.wait_for(wake.wait(), RETRY_S if reported else CHECK_INTERVAL_S)
+        wake.clear()
 
 
 def renew(pki: Pki, ca: certificates.CertificateAuthority, identity: Identity, *, now: datetime) -> None:
     """Replace the certificate. Raises Refused if the other nodes would not accept the new one."""
     trusted, _, key_pem = key_files.read(pki)
     if not _is_valid(trusted, now, timedelta()):
-        raise Refused("the cluster CA is not valid at the current time", remedy="check the clock")
+        raise Refused("the cluster CA is not valid at the current time", remedy=f"check the clock, then {RENEW}")
     key = serialization.load_pem_private_key(key_pem, password=None)
     assert isinstance(key, ec.EllipticCurvePrivateKey)
     request = certificates.make_request(key, identity.name)
@@ -60,13 +65,15 @@ def renew(pki: Pki, ca: certificates.CertificateAuthority, identity: Identity, *
 
 async def _check(core: MembershipContext, identity: Identity, replaced: bytes) -> bytes:
     current = core.paths.pki.certificate.read_bytes()
-    if not _is_valid(current, core.now(), RENEW_BEFORE):
+    stored = await core.clusterfs.read(CA_CERTIFICATE)
+    has_new_authority = stored is not None and await _follow_authority(core, stored.content, current)
+    if has_new_authority or not _is_valid(current, core.now(), RENEW_BEFORE):
         async with core.changing:
             ca = await authority(core.clusterfs)
             await asyncio.to_thread(renew, core.paths.pki, ca, identity, now=core.now())
         log.info("renewed the node certificate")
         replaced = replaced or current
-    if replaced and not _is_valid(replaced, core.now(), RELOAD_BEFORE):
+    if has_new_authority or (replaced and not _is_valid(replaced, core.now(), RELOAD_BEFORE)):
         async with core.changing:
             if core.identity == identity:
                 await core.presence.close()
@@ -74,6 +81,18 @@ async def _check(core: MembershipContext, identity: Identity, replaced: bytes) -
                 await core.peers.close()
                 return b""
     return replaced
+
+
+async def _follow_authority(core: MembershipContext, stored: bytes, certificate: bytes) -> bool:
+    """Trust the stored CA certificate if it is a renewal, and return whether `certificate` is from before that."""
+    trusted = core.paths.pki.ca.read_bytes()
+    if stored != trusted:
+        if not certificates.is_issued_by(stored, trusted) or not _is_valid(stored, core.now(), timedelta()):
+            return False
+        async with core.changing:
+            await asyncio.to_thread(write_atomically, core.paths.pki.ca, stored)
+        log.info("took over the renewed cluster CA")
+    return certificates.authority_named_in(certificate) not in ("", certificates.fingerprint(stored))
 
 
 def _is_valid(certificate: bytes, now: datetime, margin: timedelta) -> bool:

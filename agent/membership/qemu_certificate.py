@@ -58,6 +58,7 @@ def is_current(pki: Pki, uid: str, *, now: datetime) -> bool:
         return (
             (pki.directory / QEMU_DIRECTORY / QEMU_DH_FILE).exists()
             and certificates.matches_names(certificate, names=[uid], addresses=[])
+            and (pki.directory / QEMU_DIRECTORY / "ca-cert.pem").read_bytes() == pki.ca.read_bytes()
             and certificates.is_issued_by(certificate, pki.ca.read_bytes())
             and certificates.valid_from(certificate) <= now < certificates.expires(certificate) - RENEW_BEFORE
         )

@@ -27,7 +27,11 @@ AUTHORITY_LIFETIME = datetime.timedelta(days=20 * 365)
 # Browsers reject certificates with a longer validity.
 GATEWAY_LIFETIME = datetime.timedelta(days=365)
 NODE_LIFETIME = datetime.timedelta(days=10 * 365)
-# A joining node's clock may be behind.
+# Some node's clock may be behind, or this one ahead. The CA and what the nodes use between them are valid from
+# VALID_FROM. Browsers and users get certificates of limited length, which are only BACKDATED.
+VALID_FROM = datetime.datetime(2000, 1, 1, tzinfo=datetime.UTC)
+# A clock that shows an earlier time than this is wrong.
+_EARLIEST_NOW = datetime.datetime(2026, 1, 1, tzinfo=datetime.UTC)
 BACKDATED = datetime.timedelta(hours=24)
 
 # X.509's upper bound for a common name.
@@ -64,10 +68,20 @@ def fingerprint(certificate_pem: bytes) -> str:
 
 
 def make_authority(cluster_name: str, *, now: datetime.datetime) -> CertificateAuthority:
-    key = new_key()
-    name = _name(f"Kvorum CA {cluster_name}")
-    since, until, serial = now - BACKDATED, now + AUTHORITY_LIFETIME, x509.random_serial_number()
-    builder = _builder(name, name, key.public_key(), since=since, until=until, serial=serial)
+    return _authority(new_key(), _name(f"Kvorum CA {cluster_name}"), now)
+
+
+def renew_authority(authority: CertificateAuthority, *, now: datetime.datetime) -> bytes:
+    """Return the CA's certificate with a new period. Its key and name stay, so either one verifies all certificates."""
+    key = serialization.load_pem_private_key(authority.key, password=None)
+    assert isinstance(key, ec.EllipticCurvePrivateKey)
+    return _authority(key, x509.load_pem_x509_certificate(authority.certificate).subject, now).certificate
+
+
+def _authority(key: ec.EllipticCurvePrivateKey, name: x509.Name, now: datetime.datetime) -> CertificateAuthority:
+    since = min(VALID_FROM, now - BACKDATED)
+    until = max(now, _EARLIEST_NOW) + AUTHORITY_LIFETIME
+    builder = _builder(name, name, key.public_key(), since=since, until=until, serial=x509.random_serial_number())
     builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
     builder = builder.add_extension(_usage(signs_certificates=True), critical=True)
     builder = builder.add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
@@ -88,7 +102,7 @@ def sign_node(
     names += [x509.DNSName(name), x509.DNSName(uid), x509.DNSName(ANY_NODE)]
     names.append(x509.IPAddress(parse_address(address)))
     usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
-    return _sign(request, authority, name, names, usages, now=now, until=now + NODE_LIFETIME)
+    return _sign(request, authority, name, names, usages, now=min(now, VALID_FROM), until=now + NODE_LIFETIME)
 
 
 def sign_user(
@@ -102,7 +116,8 @@ def sign_user(
 def sign_qemu(request: bytes, authority: CertificateAuthority, *, uid: str, now: datetime.datetime) -> bytes:
     """Issue the migration certificate of a node's QEMU. It has no holder URI, so it cannot authenticate to an agent."""
     usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
-    return _sign(request, authority, "qemu", [x509.DNSName(uid)], usages, now=now, until=now + NODE_LIFETIME)
+    names: list[x509.GeneralName] = [x509.DNSName(uid)]
+    return _sign(request, authority, "qemu", names, usages, now=min(now, VALID_FROM), until=now + NODE_LIFETIME)
 
 
 def sign_gateway(

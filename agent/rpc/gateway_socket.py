@@ -22,6 +22,7 @@ from agent.host.paths import Paths
 from agent.membership.core import CA_CERTIFICATE, MembershipContext, authority
 from agent.pki import certificates, custom_certificate
 from agent.pki.certificates import CertificateAuthority
+from clusterfs import cluster_time
 from kvorum.errors import CommandFailed, InvalidInput
 from kvorum.node import GATEWAY_USER, Identity, write_atomically
 
@@ -207,9 +208,10 @@ def is_good(pem: bytes, ca: bytes, identity: Identity, *, now: datetime, links: 
     """Return whether the certificate is from this CA, matches the node's name and address, and needs no renewal."""
     try:
         certificate = b"-----BEGIN CERTIFICATE-----" + pem.split(b"-----BEGIN CERTIFICATE-----")[1]
-        # Replace a certificate issued while the clock was ahead, since browsers reject it. If even the CA is not yet
-        # valid, the clock is behind instead.
+        # Replace a certificate issued while the clock was ahead, since browsers reject it. The clock may be behind
+        # instead, and is if even the CA is not yet valid.
         is_early = certificates.valid_from(ca) <= now < certificates.valid_from(certificate)
+        is_early = is_early and cluster_time.is_clock_trusted()
         return (
             not is_early
             and certificates.expires(certificate) - now > RENEW_BEFORE

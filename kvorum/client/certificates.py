@@ -34,6 +34,10 @@ class CertificateApi:
         """Remove the custom certificate, if there is one."""
         self._call(self._stub.DeleteCertificate, pb.DeleteCertificateRequest(node=_resource(node)))
 
+    def renew_authority(self) -> pb.Certificate:
+        """Give the cluster CA a new period and fingerprint, and return it. Its key stays the same."""
+        return self._call(self._stub.RenewAuthority, pb.RenewAuthorityRequest()).certificate
+
 
 def _resource(node: str) -> str:
     return node_resource(node) if node else ""

@@ -2,24 +2,33 @@
 
 # ruff: noqa: N802 - the methods are named by the proto
 
+import asyncio
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from agent.context import AgentContext
-from agent.membership.core import CA_CERTIFICATE, MembershipContext
+from agent.membership import node_certificate
+from agent.membership.core import CA_CERTIFICATE, MembershipContext, authority
 from agent.pki import custom_certificate
-from agent.pki.certificates import fingerprint
+from agent.pki.certificates import fingerprint, is_issued_by, renew_authority
 from agent.rpc import gateway_socket
+from agent.services.authored_store import AuthoredStore
 from agent.services.forwarding import Forwarding
 from agent.services.registry import Registry
-from kvorum.errors import AlreadyExists, InvalidInput, KvorumError
+from kvorum.errors import AlreadyExists, InvalidInput, KvorumError, Refused
 from kvorum.v1 import certificate_pb2 as pb
 from kvorum.v1 import certificate_pb2_grpc
+
+# Taking over a renewed CA reopens the port, which the response must have passed by then.
+RESPONSE_S = 0.5
 
 
 class CertificateService(certificate_pb2_grpc.CertificateServiceServicer):
     def __init__(self, context: AgentContext, core: MembershipContext) -> None:
         self._core = core
+        self._store = AuthoredStore(context.store)
+        self.renewed = asyncio.Event()
         self._forwarding = Forwarding(context)
 
     async def ListCertificates(self, request: pb.ListCertificatesRequest, context: Any) -> pb.ListCertificatesResponse:
@@ -28,10 +37,10 @@ class CertificateService(certificate_pb2_grpc.CertificateServiceServicer):
         paths = self._core.paths
         own = gateway_socket.read_custom(paths)
         served = paths.gateway_pem.read_bytes() if paths.gateway_pem.exists() else b""
-        authority = await self._core.clusterfs.read(CA_CERTIFICATE)
+        ca = await self._core.clusterfs.read(CA_CERTIFICATE)
         response = pb.ListCertificatesResponse()
         for pem, kind in (
-            (authority.content if authority else b"", pb.CERTIFICATE_KIND_AUTHORITY),
+            (ca.content if ca else b"", pb.CERTIFICATE_KIND_AUTHORITY),
             (served if served != own else b"", pb.CERTIFICATE_KIND_CLUSTER),
             (own, pb.CERTIFICATE_KIND_OWN),
         ):
@@ -66,6 +75,17 @@ class CertificateService(certificate_pb2_grpc.CertificateServiceServicer):
             await gateway_socket.refresh_certificate(self._core)
         return pb.DeleteCertificateResponse()
 
+    async def RenewAuthority(self, request: pb.RenewAuthorityRequest, context: Any) -> pb.RenewAuthorityResponse:
+        self._core.require_identity()
+        renewed = renew_authority(await authority(self._core.clusterfs), now=self._core.now())
+        if not is_issued_by(renewed, self._core.paths.pki.ca.read_bytes()):
+            raise Refused(
+                "the CA in the store is not the one that this node trusts", remedy="restore it from the history"
+            )
+        await self._store.write(CA_CERTIFICATE, renewed, reason="renew the cluster CA")
+        asyncio.get_running_loop().call_later(RESPONSE_S, self.renewed.set)
+        return pb.RenewAuthorityResponse(certificate=to_message(renewed, pb.CERTIFICATE_KIND_AUTHORITY))
+
 
 def to_message(pem: bytes, kind: "pb.CertificateKind.ValueType", *, is_served: bool = False) -> pb.Certificate:
     one = custom_certificate.describe(pem)
@@ -86,6 +106,6 @@ def to_message(pem: bytes, kind: "pb.CertificateKind.ValueType", *, is_served: b
 
 
 def register(registry: Registry) -> None:
-    certificate_pb2_grpc.add_CertificateServiceServicer_to_server(
-        CertificateService(registry.context, registry.core), registry.server
-    )
+    service = CertificateService(registry.context, registry.core)
+    certificate_pb2_grpc.add_CertificateServiceServicer_to_server(service, registry.server)
+    registry.add_loop("node certificate", partial(node_certificate.maintain, registry.core, service.renewed))

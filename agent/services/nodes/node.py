@@ -21,7 +21,6 @@ from agent.health.node_checks import deliver_host_checks
 from agent.host import facts, hardware
 from agent.host.commands import run
 from agent.hypervisors.counters import CounterSource
-from agent.membership import node_certificate
 from agent.services.forwarding import Forwarding
 from agent.services.guest_rpc import task_user
 from agent.services.guest_runtime import GuestRuntime
@@ -47,7 +46,6 @@ def register(registry: Registry) -> None:
         NodeService(registry.context, registry.guests, on_checks=partial(deliver_host_checks, registry.health)),
         registry.server,
     )
-    registry.add_loop("node certificate", partial(node_certificate.maintain, registry.core))
 
 
 class NodeService(node_pb2_grpc.NodeServiceServicer):

@@ -72,4 +72,8 @@ OPERATIONS = (
         "DELETE", "/nodes/{node}/certificates/custom", "CertificateService/DeleteCertificate",
         "Revert to the cluster-issued certificate", parameters={"restart": _RESTART}, unsent=["restart"],
     ),
+    rpc_operation(
+        "POST", "/cluster/config/renew-ca", "CertificateService/RenewAuthority", "Renew the cluster CA, keeping its key",
+        result=_CERTIFICATE, respond=lambda response: _row(response.certificate),
+    ),
 )  # fmt: skip

@@ -7,6 +7,7 @@ import rich_click as click
 from kvorum.cli import live_names
 from kvorum.cli._printing import print_result
 from kvorum.cli._synonyms import SynonymGroup
+from kvorum.cli._text_files import TextFile
 from kvorum.cli.arguments import wait_option
 from kvorum.cli.nodes import acme_plugin
 from kvorum.cli.output import local_time, output_option
@@ -64,8 +65,8 @@ def show(session: Session, node: str, output: str) -> None:
 
 
 @certificate.command("set")
-@click.argument("chain", type=click.File())
-@click.option("--key", type=click.File(), help="Private key file (- for standard input). Default: the installed key.")
+@click.argument("chain", type=TextFile())
+@click.option("--key", type=TextFile(), help="Private key file (- for standard input). Default: the installed key.")
 @click.option("--force", is_flag=True, help="Replace an existing custom certificate.")
 @node_option
 @click.pass_obj
@@ -96,6 +97,22 @@ def remove(session: Session, node: str) -> None:
     """
     session.client.certificates.delete(node)
     click.echo("new connections use a certificate from the cluster CA")
+
+
+@certificate.command("renew-ca")
+@click.pass_obj
+def renew_ca(session: Session) -> None:
+    """Make the cluster CA valid for another 20 years.
+
+    Its key stays and its fingerprint changes, so unused join tokens stop working. Guests keep running, but calls between
+    nodes, such as those of a migration, are interrupted once.
+
+    \b
+    Example:
+      kvorum certificate renew-ca
+    """
+    one = session.client.certificates.renew_authority()
+    click.echo(f"the cluster CA is valid until {local_time(one.not_after)}; all nodes use it within a minute")
 
 
 @certificate.command()

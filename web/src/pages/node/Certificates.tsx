@@ -234,6 +234,17 @@ export default function Certificates({ node }: { node: string }) {
         del(`${path}/certificates/custom`),
       ),
   };
+  const renew = {
+    label: "Renew CA",
+    disabled: needsRoot(),
+    run: () =>
+      confirmAction(
+        "Renew the cluster CA",
+        "The CA keeps its key, and gets 20 more years and a new fingerprint. Guests keep running, but migrations in progress fail and unused join tokens stop working.",
+        post("/cluster/config/renew-ca"),
+        "Renew",
+      ),
+  };
   return (
     <>
       <Table
@@ -246,6 +257,7 @@ export default function Certificates({ node }: { node: string }) {
         actions={(entry) => [
           { label: "Details", run: () => showCertificate(entry) },
           ...(entry.filename === "pveproxy-ssl.pem" ? [remove] : []),
+          ...(entry.filename === "pve-root-ca.pem" ? [renew] : []),
         ]}
         columns={[
           { title: "File", value: "filename" },

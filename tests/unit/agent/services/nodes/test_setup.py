@@ -337,7 +337,7 @@ async def test_failed_joins_name_the_parameter_and_keep_login_token_and_certific
     now = node.agent.core.now
     node.agent.core.now = lambda: now() + datetime.timedelta(hours=2)
     assert re.search("has expired.*correct the node's clock", (await refusal())["errors"]["token"])
-    node.agent.core.now = lambda: now() - datetime.timedelta(days=2)
+    node.agent.core.now = lambda: now().replace(year=1996)
     assert "clock is behind" in (await refusal())["message"]
     node.agent.core.now = now
     monkeypatch.setattr(processes, "running_guests", lambda: ["vm:100"])
