@@ -82,7 +82,9 @@ def parse_variables(text: str) -> dict[str, str]:
         if not (match := re.fullmatch(r"(?:export\s+)?([A-Za-z_][A-Za-z0-9_]{0,63})\s*=\s*([^\0]*)", line)):
             raise InvalidInput(f"line {number} of data is not NAME=VALUE", field="data")
         name, value = match.groups()
-        found[name] = quoted[2] if (quoted := re.fullmatch(r"""(["'])(.*?)\1(?:\s+#.*)?""", value)) else value
+        quoted = re.fullmatch(r"""(["'])(.*?)\1(?:\s+#.*)?""", value)
+        # As in a shell, a comment starts only after a blank.
+        found[name] = quoted[2] if quoted else re.split(r"\s#", line.partition("=")[2], maxsplit=1)[0].strip()
     return found
 
 

@@ -8,6 +8,7 @@ from kvorum.cli import live_names
 from kvorum.cli._printing import print_result
 from kvorum.cli._references import naming_users
 from kvorum.cli._synonyms import SynonymGroup
+from kvorum.cli._text_files import TextFile
 from kvorum.cli.access.realm_job import job
 from kvorum.cli.access.user import read_password
 from kvorum.cli.arguments import parse_settings, wait_option
@@ -78,7 +79,7 @@ def show(session: Session, name: str, output: str) -> None:
 @click.argument("kind", metavar="TYPE", type=click.Choice(("ldap", "ad", "openid")))
 @click.argument("settings", nargs=-1, metavar="[KEY=VALUE]...")
 @click.option("--password", is_flag=True, help="Prompt for the bind_dn password or OpenID client secret.")
-@click.option("--password-file", type=click.File(), help="Read the password from a file (- for standard input).")
+@click.option("--password-file", type=TextFile(), help="Read the password from a file (- for standard input).")
 @click.option("--check/--no-check", default=True, show_default=True, help="Test the connection first (ldap, ad).")
 @click.pass_obj
 def add(session: Session, /, name: str, kind: str, settings: tuple[str, ...], password: bool,
@@ -105,7 +106,7 @@ def add(session: Session, /, name: str, kind: str, settings: tuple[str, ...], pa
 @click.argument("settings", nargs=-1, metavar="[KEY=VALUE]...")
 @click.option("--delete", default="", metavar="KEY,...", help="Settings to remove.")
 @click.option("--password", is_flag=True, help="Prompt for a new bind_dn password or OpenID client secret.")
-@click.option("--password-file", type=click.File(), help="Read the password from a file (- for standard input).")
+@click.option("--password-file", type=TextFile(), help="Read the password from a file (- for standard input).")
 @click.option("--check", is_flag=True, help="Test the connection first (ldap, ad).")
 @click.pass_obj
 def set_realm(session: Session, /, name: str, settings: tuple[str, ...], delete: str, password: bool,

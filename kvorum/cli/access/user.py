@@ -13,6 +13,7 @@ from kvorum.cli import live_names
 from kvorum.cli._printing import print_result
 from kvorum.cli._references import naming_users
 from kvorum.cli._synonyms import SynonymGroup
+from kvorum.cli._text_files import TextFile
 from kvorum.cli.output import output_option
 from kvorum.cli.session import Session, dry_run_option
 from kvorum.errors import InvalidInput
@@ -96,7 +97,7 @@ def show(session: Session, name: str, output: str) -> None:
 @user.command()
 @click.argument("name")
 @click.option("--password", is_flag=True, help="Prompt for a password (pve realm only).")
-@click.option("--password-file", type=click.File(), help="Read the password from a file (- for standard input).")
+@click.option("--password-file", type=TextFile(), help="Read the password from a file (- for standard input).")
 @click.option("--groups", default="", metavar="GROUP,...", help="Add the user to these groups.")
 @click.option("--first-name", default=None, help="First name.")
 @click.option("--last-name", default=None, help="Last name.")
@@ -182,7 +183,7 @@ def delete(session: Session, name: str) -> None:
 
 @user.command()
 @click.argument("name", shell_complete=live_names.users)
-@click.option("--password-file", type=click.File(), help="Read the password from a file (- for standard input).")
+@click.option("--password-file", type=TextFile(), help="Read the password from a file (- for standard input).")
 @click.pass_obj
 def password(session: Session, name: str, password_file: IO[str] | None) -> None:
     """Set a password (pve realm only) and revoke the user's sessions.

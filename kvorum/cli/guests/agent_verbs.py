@@ -5,6 +5,7 @@ from typing import BinaryIO
 
 import rich_click as click
 
+from kvorum.cli import _text_files
 from kvorum.cli.output import print_json
 from kvorum.cli.session import Session
 
@@ -99,7 +100,7 @@ def passwd(session: Session, vmid: int, user: str, crypted: bool) -> None:
     if sys.stdin.isatty():
         password = click.prompt("New password", hide_input=True, confirmation_prompt=True)
     else:
-        password = sys.stdin.readline().rstrip("\r\n")
+        password = _text_files.stdin().readline().rstrip("\r\n")
     session.client.guest_agent.set_password(vmid, user, password, crypted=crypted)
 
 

@@ -6,6 +6,7 @@ import rich_click as click
 
 from kvorum.cli import live_names
 from kvorum.cli._synonyms import SynonymGroup
+from kvorum.cli._text_files import TextFile
 from kvorum.cli.access.user import read_password
 from kvorum.cli.arguments import parse_settings, wait_option
 from kvorum.cli.guests import ct_exec
@@ -39,7 +40,7 @@ for _command in (ct_exec.execute, ct_exec.push, ct_exec.pull):
 @click.option("--pool", default="", help="Pool to add the guest to.")
 @click.option("--start", is_flag=True, help="Start the container after creating it.")
 @click.option("--password", is_flag=True, help="Prompt for root's password.")
-@click.option("--password-file", type=click.File(), help="Read root's password from a file, or from stdin with '-'.")
+@click.option("--password-file", type=TextFile(), help="Read root's password from a file, or from stdin with '-'.")
 @click.option(
     "--ssh-public-keys", type=click.File(errors="replace"), help="File with SSH keys that may log in as root."
 )

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 
 import rich_click as click
 
+from kvorum.cli import _text_files
 from kvorum.cli._printing import print_result
 from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.arguments import parse_settings
@@ -126,4 +127,4 @@ def _parse(settings: tuple[str, ...]) -> dict[str, str]:
 
 
 def _read_token() -> str:
-    return str(click.prompt("Token", hide_input=True)) if sys.stdin.isatty() else sys.stdin.readline().strip()
+    return str(click.prompt("Token", hide_input=True)) if sys.stdin.isatty() else _text_files.stdin().readline().strip()

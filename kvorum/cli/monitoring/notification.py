@@ -1,10 +1,10 @@
 """`kvorum notification`: manage notification targets and matchers."""
 
-import sys
 from collections.abc import Sequence
 
 import rich_click as click
 
+from kvorum.cli import _text_files
 from kvorum.cli._printing import print_result
 from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.output import output_option
@@ -119,5 +119,5 @@ def _options(words: Sequence[str], secret_stdin: str) -> dict[str, list[str]]:
             )
         found.setdefault(key, []).append(value)
     if secret_stdin:
-        found[secret_stdin] = [line for line in sys.stdin.read().splitlines() if line]
+        found[secret_stdin] = [line for line in _text_files.stdin().read().splitlines() if line]
     return found

@@ -7,6 +7,7 @@ import rich_click as click
 from kvorum.cli._printing import print_result
 from kvorum.cli._references import naming_users
 from kvorum.cli._synonyms import SynonymGroup
+from kvorum.cli._text_files import TextFile
 from kvorum.cli.arguments import parse_settings
 from kvorum.cli.output import output_option
 from kvorum.cli.session import Session
@@ -14,7 +15,7 @@ from kvorum.errors import InvalidInput
 
 _settings = click.argument("settings", nargs=-1, metavar="[KEY=VALUE]...")
 _data = click.option(
-    "--data", type=click.File(), help="File with the provider's NAME=VALUE lines (- for standard input)."
+    "--data", type=TextFile(), help="File with the provider's NAME=VALUE lines (- for standard input)."
 )
 
 

@@ -8,6 +8,7 @@ from typing import Any
 import rich_click as click
 
 from kvorum import epochs
+from kvorum.cli import _text_files
 from kvorum.cli._printing import print_result
 from kvorum.cli._references import naming_users
 from kvorum.cli.nodes._rebuild import rebuild
@@ -114,7 +115,7 @@ def join(
       kvorum cluster join n1 - < token.txt
     """
     if token == "-":  # noqa: S105
-        token = sys.stdin.read().strip()
+        token = _text_files.stdin().read().strip()
     node = session.client.cluster.join(
         address, token, local_address=local_address, node_name=node_name, witness=witness, links=links, force=force
     )

@@ -5,6 +5,7 @@ from typing import IO, TYPE_CHECKING
 
 import rich_click as click
 
+from kvorum.cli._text_files import TextFile
 from kvorum.cli.session import Session
 from kvorum.errors import AlreadyExists, InvalidInput, KvorumError, Unreachable
 
@@ -17,13 +18,13 @@ if TYPE_CHECKING:
 @click.argument("addresses", metavar="[HOST,...]", default="")
 @click.option("--name", default="", metavar="NAME", help="Context name. Default: the cluster name.")
 @click.option("--user", default="", metavar="USER@REALM", help="User ID. Default: the previous user, or root@pam.")
-@click.option("--password-file", type=click.File(), help="Read the password from a file (- for standard input).")
-@click.option("--token-file", type=click.File(), metavar="FILE",
+@click.option("--password-file", type=TextFile(), help="Read the password from a file (- for standard input).")
+@click.option("--token-file", type=TextFile(), metavar="FILE",
               help="Read an API token (USER@REALM!NAME=SECRET) from a file (- for standard input).")  # fmt: skip
 @click.option(
     "--fingerprint", default="", metavar="HEX", help="Expected CA fingerprint, from 'kvorum cluster fingerprint'."
 )
-@click.option("--ca", "ca_file", type=click.File(), metavar="FILE", help="The cluster's CA certificate.")
+@click.option("--ca", "ca_file", type=TextFile(), metavar="FILE", help="The cluster's CA certificate.")
 @click.pass_obj
 def login(
     session: Session,

@@ -8,6 +8,7 @@ from kvorum.cli import live_names
 from kvorum.cli._printing import print_result
 from kvorum.cli._references import naming_users
 from kvorum.cli._synonyms import SynonymGroup
+from kvorum.cli._text_files import TextFile
 from kvorum.cli.arguments import parse_settings
 from kvorum.cli.output import output_option, short
 from kvorum.cli.session import Session, dry_run_option
@@ -39,7 +40,7 @@ Example:
 _secret_option = click.option(
     "--secret",
     "secrets",
-    type=(str, click.File()),
+    type=(str, TextFile()),
     multiple=True,
     metavar="KEY FILE",
     help="Read a setting such as password or keyring from FILE, or from stdin with '-'.",

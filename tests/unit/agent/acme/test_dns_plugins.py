@@ -37,6 +37,7 @@ def test_a_file_of_proxmox_ve_is_read():
 def test_variables_may_be_written_for_a_shell():
     assert parse_variables('# note\r\nexport A="b=c d"\r\n\r\nB = \'\'\nC=x"') == {"A": "b=c d", "B": "", "C": 'x"'}
     assert parse_variables('A="b" # note\\nB=c\\nd\\n') == {"A": "b", "B": "c\\nd"}
+    assert parse_variables("A=b  # note\nB=c#d\nC= # none\nD=#e") == {"A": "b", "B": "c#d", "C": "", "D": "#e"}
 
 
 def test_a_stray_secret_is_not_quoted_as_a_name():
