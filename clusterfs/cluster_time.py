@@ -61,10 +61,9 @@ def now() -> float:
     return read().now()
 
 
-def latest() -> float:
-    """Return the time from which to count a retention or revocation. Unlike `now`, it is never far in the past."""
-    verdict = read()
-    return max(verdict.now(), verdict.recorded_s)
+def not_in_the_past(now_s: float) -> float:
+    """Return the time from which to count a retention or revocation, even if the node has started in the past."""
+    return max(now_s, read().recorded_s)
 
 
 def boottime_s() -> float:

@@ -16,6 +16,7 @@ from dataclasses import dataclass, field, replace
 
 from agent.store import edit as store_edit
 from agent.store.connection import LocalClusterfs
+from clusterfs import cluster_time
 from kvorum.config import sdn
 from kvorum.config.datacenter import DATACENTER_CFG
 from kvorum.config.user_cfg import USER_CFG, UserConfig
@@ -89,7 +90,7 @@ class AccessCache:
         clusterfs: LocalClusterfs,
         *,
         is_member: Callable[[], bool],
-        now: Callable[[], float] = time.time,
+        now: Callable[[], float] = cluster_time.now,
     ) -> None:
         self._clusterfs = clusterfs
         self._is_member = is_member
@@ -147,7 +148,8 @@ class AccessCache:
     async def ring(self) -> KeyRing:
         """Return the ticket signing keys, rotating them daily. Raises NoQuorum if no key exists and none can be written."""
         known = await self.known()
-        if not known.ring.is_due(self.now()):
+        # Two rotations end every ticket, so a clock that is in doubt causes none.
+        if not known.ring.is_due(self.now()) or (known.ring.keys and not cluster_time.is_clock_trusted()):
             return known.ring
 
         def edit(content: bytes) -> tuple[KeyRing, bytes]:

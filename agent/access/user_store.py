@@ -6,10 +6,11 @@ cannot overwrite another user's secret. A secret without a user grants no access
 
 import secrets
 import uuid
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 
 from agent.store import edit as store_edit
+from clusterfs import cluster_time
 from kvorum.config.user_cfg import USER_CFG, UserConfig, parse_user_id
 from kvorum.errors import AlreadyExists, InvalidInput, NotFound, Unsupported
 
@@ -22,6 +23,8 @@ from .user_edits import Edit, TokenSpec, UserSpec
 
 PVE_REALM = "pve"
 REVOKED_AHEAD_S = 3
+# The files of `without_secrets`.
+SECRET_FILES = (TOKEN_CFG, TFA_CFG, REVOKED_TICKETS)
 
 
 class UserStore:
@@ -62,21 +65,13 @@ class UserStore:
         edit((await self._register.afresh()).config)
         if name.endswith(f"@{PVE_REALM}"):
             await self._write_hash(name, "")
-        await self.forget_secrets([name])
+        for path in SECRET_FILES:
+
+            def forget(content: bytes, path: str = path) -> tuple[None, bytes]:
+                return None, without_secrets(path, content, {name}, now=self._register.now())
+
+            await store_edit.change(self._register.files, path, forget, reason=f"users: secrets of {name}")
         await self.change(edit, reason=f"users: delete {name}")
-
-    async def forget_secrets(self, names: Collection[str]) -> None:
-        """Delete the users' API token secrets and second factors, and revoke their tickets. Passwords are kept."""
-        gone, whose = frozenset(names), f"{len(names)} users" if len(names) > 1 else "".join(names)
-        await self._forget_tokens(lambda token: token.rpartition("!")[0] in gone)
-
-        def without(file: FactorFile) -> FactorFile:
-            for name in gone:
-                file = file.without_user(name)
-            return file
-
-        await self._change_factors(without, f"users: second factors of {whose}")
-        await self.revoke_tickets(*gone)
 
     async def set_password(self, name: str, password: str) -> None:
         """Set a password and revoke the user's tickets.
@@ -189,14 +184,9 @@ class UserStore:
         """Revoke all tickets issued to these users so far, cluster-wide."""
         for name in names:
             parse_user_id(name)
-        # Also cover recent tickets from nodes whose clocks are slightly ahead.
-        now = int(self._register.now()) + REVOKED_AHEAD_S
 
         def edit(content: bytes) -> tuple[None, bytes]:
-            revoked = secret_files.parse_revoked(content)
-            # Drop entries that are older than any valid ticket.
-            kept = {user: at for user, at in revoked.items() if now - at < 2 * tickets.LIFETIME_S}
-            return None, secret_files.render_revoked({**kept, **{name: max(now, kept.get(name, 0)) for name in names}})
+            return None, _with_revocations(content, names, self._register.now())
 
         whose = names[0] if len(names) == 1 else f"{len(names)} users"
         await store_edit.change(
@@ -211,12 +201,11 @@ class UserStore:
             raise InvalidInput(
                 f"invalid session ID {session[:40]!r}", field="session", remedy="see 'kvorum session list'"
             )
-        now = int(self._register.now())
+        now = int(cluster_time.not_in_the_past(self._register.now()))
 
         def edit(content: bytes) -> tuple[None, bytes]:
-            ended = secret_files.parse_revoked(content, ENDED_SESSIONS)
-            # Revoked sessions cannot renew tickets, so entries older than any valid ticket can be dropped.
-            kept = {one: at for one, at in ended.items() if now - at < 2 * tickets.LIFETIME_S}
+            # Revoked sessions cannot renew tickets.
+            kept = _still_needed(secret_files.parse_revoked(content, ENDED_SESSIONS), now)
             return None, secret_files.render_revoked({f"{user}/{session}": now, **kept})
 
         await store_edit.change(self._register.files, ENDED_SESSIONS, edit, reason=f"users: end a session of {user}")
@@ -249,9 +238,7 @@ class UserStore:
 
     async def _forget_tokens(self, is_gone: Callable[[str], bool]) -> None:
         def edit(content: bytes) -> tuple[None, bytes]:
-            hashes = secret_files.parse_tokens(content)
-            kept = {token: hashed for token, hashed in hashes.items() if not is_gone(token)}
-            return None, content if kept == hashes else secret_files.render_tokens(kept, content)
+            return None, _without_tokens(content, is_gone)
 
         await store_edit.change(self._register.files, TOKEN_CFG, edit, reason="users: forget secrets of tokens")
         await self._register.reload()
@@ -268,6 +255,38 @@ class UserStore:
 
         await store_edit.change(self._register.files, SHADOW_CFG, edit, reason=f"users: password of {user}")
         await self._register.reload()
+
+
+def without_secrets(path: str, content: bytes, users: Collection[str], *, now: float) -> bytes:
+    """Return one of SECRET_FILES without the users' API tokens, second factors or tickets."""
+    if path == TOKEN_CFG:
+        return _without_tokens(content, lambda token: token.rpartition("!")[0] in users)
+    if path == REVOKED_TICKETS:
+        return _with_revocations(content, users, now)
+    before = after = FactorFile.parse(content)
+    for user in before.content.get("users", {}).keys() & users:
+        after = after.without_user(user)
+    return content if after == before else after.render()
+
+
+def _without_tokens(content: bytes, is_gone: Callable[[str], bool]) -> bytes:
+    hashes = secret_files.parse_tokens(content)
+    kept = {token: hashed for token, hashed in hashes.items() if not is_gone(token)}
+    return content if kept == hashes else secret_files.render_tokens(kept, content)
+
+
+def _with_revocations(content: bytes, users: Collection[str], now: float) -> bytes:
+    # Also cover recent tickets from nodes whose clocks are slightly ahead.
+    at = int(cluster_time.not_in_the_past(now)) + REVOKED_AHEAD_S
+    kept = _still_needed(secret_files.parse_revoked(content), at)
+    # Each revocation needs a time of its own, because tickets may have signed the previous one.
+    return secret_files.render_revoked(kept | {user: max(at, kept.get(user, 0) + 1) for user in users})
+
+
+def _still_needed(revoked: Mapping[str, int], now: int) -> dict[str, int]:
+    """Drop the revocations that are older than any valid ticket."""
+    is_trusted = cluster_time.is_clock_trusted()
+    return {key: at for key, at in revoked.items() if not is_trusted or now - at < 2 * tickets.LIFETIME_S}
 
 
 def _require_pve_realm(name: str) -> None:

@@ -14,6 +14,7 @@ from agent.storage.trash_records import DAY_S, DeletedGuest, Item, TrashedVolume
 from agent.store.edit import load
 from agent.tasks import TaskHandle, UndoStep
 from agent.tasks.queue import TASK_QUEUE_TIMEOUT_S
+from clusterfs import cluster_time
 from kvorum.config import GuestConfig
 from kvorum.config.lines import read_lines
 from kvorum.errors import KvorumError, NotFound, Refused
@@ -206,13 +207,13 @@ class Sweeper:
                 await asyncio.sleep(SWEEP_INTERVAL_S - time.time() % SWEEP_INTERVAL_S)
 
     async def _start(self, group: asyncio.TaskGroup) -> None:
-        storages, trash, now_s = await self._host.storages(), await trash_of(self._host), time.time()
+        storages, trash, now_s = await self._host.storages(), await trash_of(self._host), cluster_time.now()
         entries = await trash.records.all()
         for storage in storages.ids():
             is_idle = storage not in self._running or self._running[storage].done()
             if is_idle and (items := items_on(entries, trash.node, storage)):
                 self._running[storage] = group.create_task(self._sweep(trash, storage, items))
-        for entry in entries:
+        for entry in entries if cluster_time.is_clock_trusted() else ():
             if all(one.expires_s + FORGET_AFTER_S < now_s for one in entry.volumes) and not any(
                 one.storage in storages.ids() for one in entry.volumes_at(trash.node)
             ):
@@ -221,7 +222,7 @@ class Sweeper:
 
     async def _sweep(self, trash: Trash, storage: str, items: Sequence[Item]) -> None:
         try:
-            if await trash.sweep(storage, items, time.time()):
+            if await trash.sweep(storage, items, cluster_time.now()):
                 await asyncio.sleep(SETTLE_S)
         except (KvorumError, OSError, ValueError, KeyError) as error:
             log.debug("storage %s: cannot purge the trash: %s", storage, error)

@@ -16,6 +16,7 @@ from agent.pki import key_files
 from agent.pki.certificates import CertificateAuthority, parse_address
 from agent.pki.trust_store import TrustStore
 from agent.store.connection import LocalClusterfs
+from clusterfs import cluster_time
 from ha.keeper import processes
 from kvorum.errors import InvalidInput, KvorumError, NotFound, Refused, Timeout
 from kvorum.ids import NodeName, parse_node_name
@@ -36,7 +37,7 @@ _CLUSTER_NAME = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9-]{0,13}[a-zA-Z0-9])?")
 
 
 def utc_now() -> datetime.datetime:
-    return datetime.datetime.now(datetime.UTC)
+    return datetime.datetime.fromtimestamp(cluster_time.now(), datetime.UTC)
 
 
 def host_name() -> str:
@@ -126,6 +127,7 @@ class MembershipContext:
             return await self._put_aside()
         finally:
             self.paths.identity.unlink(missing_ok=True)
+            self.paths.clusterfs_socket.with_name(cluster_time.NAME).unlink(missing_ok=True)
             key_files.remove(self.paths.pki)
             self.paths.gateway_pem.unlink(missing_ok=True)
             await self.peers.close()

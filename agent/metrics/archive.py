@@ -14,6 +14,8 @@ from contextlib import closing
 from itertools import pairwise
 from pathlib import Path
 
+from clusterfs import cluster_time
+
 from .series import RESOLUTIONS, Point, Resolution, downsample
 
 log = logging.getLogger(__name__)
@@ -69,7 +71,7 @@ class Archive:
                     since_s -= since_s % step.seconds
                     until_s += -until_s % step.seconds
                     _write(file, series, step, downsample(_read(file, series, finer, since_s, until_s), step))
-            for step in RESOLUTIONS:
+            for step in RESOLUTIONS if cluster_time.is_clock_trusted() else ():
                 oldest = now_s - step.seconds * step.kept - step.chunk_s
                 file.execute("DELETE FROM chunk WHERE step = ? AND start < ?", (step.seconds, oldest))
 

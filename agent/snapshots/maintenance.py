@@ -12,6 +12,7 @@ from agent.guests.inventory import GuestFile
 from agent.tasks import TaskHandle
 from agent.tasks.queue import TASK_QUEUE_TIMEOUT_S
 from agent.tasks.runner import TaskRunner
+from clusterfs import cluster_time
 from kvorum.config import options, snapshots
 from kvorum.errors import InvalidInput, KvorumError
 from kvorum.ids import Vmid
@@ -106,6 +107,7 @@ def _needed(file: GuestFile, now_s: int) -> Iterator[str]:
     with suppress(InvalidInput):
         if (
             "lock" not in config
+            and cluster_time.is_clock_trusted()
             and not options.is_enabled(config, "template")
             and Schedule.of(config).is_due(config, now_s)
         ):

@@ -5,7 +5,6 @@ import hashlib
 import logging
 import re
 import secrets
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
@@ -14,6 +13,7 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
+from clusterfs import cluster_time
 from kvorum.errors import AlreadyExists, KvorumError, NotFound, QuotaExceeded, Refused, Timeout
 from kvorum.ids import Vmid, Volid, parse_volid
 
@@ -83,7 +83,7 @@ class Trash:
     async def put(self, volid: Volid, guest: DeletedGuest | None) -> None:
         """Move a volume that nothing uses to the trash. The volumes of one deleted guest share an entry."""
         info = await self._storages.describe(volid)
-        now_s = int(time.time())
+        now_s = int(cluster_time.now())
         assert info.vmid is not None
         # A deletion that is repeated after an interruption continues its entry.
         id_ = (
@@ -98,7 +98,7 @@ class Trash:
             stored_as=await self._stored_name(entry, volid),
             size_bytes=info.size_bytes,
             used_bytes=info.used_bytes,
-            expires_s=now_s + options.trash_days * DAY_S,
+            expires_s=int(cluster_time.not_in_the_past(now_s)) + options.trash_days * DAY_S,
             is_shared=options.is_shared,
             base=self._storages.base_of(info.volid) or "",
             is_name_fixed=await self._has_linked_files(volid),
@@ -161,7 +161,7 @@ class Trash:
 
     async def claim(self, id_: str) -> TrashEntry:
         """Keep other tasks and nodes away from an entry until `release`. Raises Refused or NotFound."""
-        return await self.records.change(id_, lambda entry: entry.claimed(time.time(), CLAIM_S))
+        return await self.records.change(id_, lambda entry: entry.claimed(cluster_time.now(), CLAIM_S))
 
     async def release(self, id_: str) -> None:
         with suppress(NotFound):
@@ -235,7 +235,7 @@ class Trash:
     async def _renew(self, id_: str, limit: asyncio.Timeout) -> None:
         while True:
             await asyncio.sleep(_RENEW_S)
-            until_s = int(time.time()) + CLAIM_S
+            until_s = int(cluster_time.now()) + CLAIM_S
             deadline_s = asyncio.get_running_loop().time() + _HOLD_S
             with suppress(KvorumError):
                 await self.records.change(id_, partial(replace, busy_until_s=until_s))
@@ -249,7 +249,8 @@ class Trash:
 
     async def sweep(self, storage: str, items: Sequence[Item], now_s: float) -> bool:
         """Purge expired volumes, and the oldest ones while space is short. Returns whether there were any."""
-        chosen = select_for_purge(items, now_s, await self._missing_bytes(storage))
+        missing = await self._missing_bytes(storage)
+        chosen = select_for_purge(items, now_s, missing, may_expire=cluster_time.is_clock_trusted())
         await self._purge_all(chosen, now_s)
         return bool(chosen)
 
@@ -270,10 +271,10 @@ class Trash:
             await step()
             return
         except QuotaExceeded:
-            now_s = time.time()
+            now_s = cluster_time.now()
             items = items_on(await self.records.all(), self.node, storage)
             missing = size_bytes - (await self._storages.status(storage)).free_bytes if items else 0
-            chosen = select_for_purge(items, now_s, missing)
+            chosen = select_for_purge(items, now_s, missing, may_expire=cluster_time.is_clock_trusted())
             if not 0 < missing <= sum(volume.used_bytes for _, volume in chosen):
                 raise
         await self._purge_all(chosen, now_s)

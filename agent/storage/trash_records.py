@@ -113,16 +113,17 @@ def items_on(entries: Iterable[TrashEntry], node: str, storage: str) -> list[Ite
     return [(entry, one) for entry in ordered for one in entry.volumes_at(node) if one.storage == storage]
 
 
-def select_for_purge(items: Sequence[Item], now_s: float, missing_bytes: int) -> list[Item]:
+def select_for_purge(items: Sequence[Item], now_s: float, missing_bytes: int, *, may_expire: bool = True) -> list[Item]:
     """Return the expired volumes, and then the oldest others until `missing_bytes` are made up for."""
+    due_s = now_s if may_expire else 0
     idle = [(entry, volume) for entry, volume in items if entry.busy_until_s <= now_s]
-    chosen = [(entry, volume) for entry, volume in idle if volume.is_purging or volume.expires_s <= now_s]
+    chosen = [(entry, volume) for entry, volume in idle if volume.is_purging or volume.expires_s <= due_s]
     # A deletion in progress will free its space. One that has failed before may fail again.
     coming = [volume for entry, volume in items if volume.is_purging and entry.busy_until_s > now_s]
     coming += [volume for _, volume in chosen if not volume.is_purging]
     missing_bytes -= sum(volume.used_bytes for volume in coming)
     for entry, volume in idle:
-        if missing_bytes > 0 and not volume.is_purging and volume.expires_s > now_s:
+        if missing_bytes > 0 and not volume.is_purging and volume.expires_s > due_s:
             chosen.append((entry, volume))
             # The size of a directory is not measured, so assume that it is enough until the next check.
             missing_bytes -= volume.used_bytes if volume.size_bytes else missing_bytes

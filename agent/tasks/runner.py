@@ -15,6 +15,7 @@ from pathlib import Path
 
 import msgspec
 
+from clusterfs import cluster_time
 from kvorum import logs
 from kvorum.errors import KvorumError, NotFound, Refused, Timeout
 from kvorum.ids import NodeName
@@ -354,7 +355,8 @@ class TaskRunner:
         self._updated = asyncio.Event()
 
     def _prune(self) -> None:
-        for record in tasks_to_prune(list(self._records.values()), self._limits, now_s=time.time()):
+        now_s = time.time() if cluster_time.is_clock_trusted() else 0.0
+        for record in tasks_to_prune(list(self._records.values()), self._limits, now_s=now_s):
             self._files.remove(record.upid)
             del self._records[record.upid]
 

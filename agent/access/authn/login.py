@@ -144,7 +144,7 @@ class Authenticator:
             if factors.is_there and not code:
                 ring = await self.register.ring()
                 asked = _challenge_json(ring, known, user, now=self.register.now())
-                found = tickets.challenge(ring, user, asked, now=self.register.now())
+                found = tickets.challenge(ring, user, asked, now=self.register.now(), not_before=revoked)
                 return LoginResult(user=user, ticket=found, factors=factors.kinds)
             if factors.is_there:
                 await self._check_code(known, user, code, client)
@@ -378,7 +378,8 @@ class Authenticator:
         if caller.is_root:
             return
         # A session keeps its start time when its ticket is renewed.
-        is_recent = self.register.now() - tickets.session_began(caller.session) < RECENT_LOGIN_S
+        age_s = self.register.now() - tickets.session_began(caller.session)
+        is_recent = -tickets.CLOCK_SKEW_S <= age_s < RECENT_LOGIN_S
         name, realm = parse_user_id(caller.name)
         found = (await self.register.known()).realms.by_name.get(realm)
         has_password = found is None or found.type != "openid"

@@ -57,7 +57,7 @@ class LoginThrottle:
 
     def _left(self, user: str, address: str, now: float, free: int, longest_s: float) -> float:
         found = self._failures.get((user, address))
-        if found is None or found.count <= free or now - found.last_at >= FAILURE_TTL_S:
+        if found is None or found.count <= free or not -longest_s < now - found.last_at < FAILURE_TTL_S:
             return 0.0
         pause_s = min(longest_s, 2.0 ** min(found.count - free - 1, 20))
         return max(0.0, found.last_at + pause_s - now)

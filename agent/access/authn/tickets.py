@@ -5,6 +5,9 @@
 A ticket holds the user, issue time (hex seconds), session and signature, in the format that Proxmox VE clients expect.
 It is valid for two hours and signed with HMAC-SHA-256 under a cluster-wide key. The key rotates daily, and the previous
 one is still accepted so that no ticket expires early. CSRF tokens use the same keys and sign only the user and time.
+
+A revocation ends the tickets dated up to its time. If a wrong clock has put that time in the future, a new ticket also
+signs it, which proves that the ticket is the later one.
 """
 
 import base64
@@ -12,7 +15,7 @@ import hashlib
 import hmac
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from urllib.parse import quote
 
 import msgspec
@@ -24,6 +27,8 @@ LIFETIME_S = 2 * 3600
 KEY_LIFETIME_S = 24 * 3600
 # Tolerated clock skew between nodes.
 CLOCK_SKEW_S = 300
+# A ticket is dated at most this far ahead to get past a revocation.
+POSTDATED_MAX_S = 60
 KEY_BYTES = 32
 SIGNATURE_BYTES = 32
 SESSION_RANDOM_BYTES = 9
@@ -49,7 +54,7 @@ class KeyRing(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
 
     def is_due(self, now: float) -> bool:
         """Return whether the key is due for rotation."""
-        return not self.keys or now - self.keys[0].made_at >= KEY_LIFETIME_S
+        return not self.keys or abs(now - self.keys[0].made_at) >= KEY_LIFETIME_S
 
     def rotated(self, secret: bytes, *, now: float) -> "KeyRing":
         assert len(secret) == KEY_BYTES
@@ -95,7 +100,10 @@ def session_began(session: str) -> int:
 
 
 def issue(ring: KeyRing, user: str, *, now: float, session: str = "", not_before: int = 0) -> str:
-    """Issue a ticket. It is dated after `not_before`, the user's last revocation time."""
+    """Issue a ticket. It outlasts `not_before`, the user's last revocation time."""
+    if not_before >= now + POSTDATED_MAX_S:
+        claim = f"PVE:{user}:{int(now):08X}"
+        return f"{claim}::{_seal(ring.keys[0], _after(claim, not_before), bytes.fromhex(session))}"
     claim = f"PVE:{user}:{max(int(now), not_before + 1):08X}"
     return f"{claim}::{_seal(ring.keys[0], claim, bytes.fromhex(session))}"
 
@@ -118,29 +126,39 @@ def verify(ring: KeyRing, text: str, *, now: float, revoked: Mapping[str, int]) 
     ticket = read(text, now=now)
     claim, _, seal = text.partition("::")
     session = bytes.fromhex(ticket.session)
+    if ticket.issued_at <= (revoked_at := revoked.get(ticket.user, 0)):
+        claim = _after(claim, revoked_at)
+        ticket = replace(ticket, issued_at=revoked_at + 1)
     # Compare the encoded text, because several base64 strings can decode to the same bytes.
     if not any(hmac.compare_digest(_seal(key, claim, session), seal) for key in ring.keys):
-        raise invalid_ticket()
-    if ticket.issued_at <= revoked.get(ticket.user, 0):
         raise invalid_ticket()
     return ticket
 
 
-def challenge(ring: KeyRing, user: str, asked: str, *, now: float) -> str:
+def challenge(ring: KeyRing, user: str, asked: str, *, now: float, not_before: int = 0) -> str:
     """Create a signed second-factor challenge, which confirms the password but is not a ticket.
 
     `asked` lists the accepted factors in Proxmox VE's JSON format.
     """
     claim = f"PVE:!tfa!{quote(asked, safe='')}:{int(now):08X}"
-    return f"{claim}::{sign(ring.keys[0], 'tfa', f'{claim}:{user}')}"
+    return f"{claim}::{sign(ring.keys[0], 'tfa', _challenge_claim(claim, user, int(now), not_before))}"
 
 
 def is_challenge(ring: KeyRing, text: str, user: str, *, now: float, revoked: Mapping[str, int]) -> bool:
     match = _CHALLENGE.fullmatch(text)
-    if match is None or not _is_signed(ring, "tfa", f"{match[1]}:{user}", match[3]):
+    if match is None:
         return False
     issued_at = int(match[2], 16)
-    return -CLOCK_SKEW_S <= now - issued_at < CHALLENGE_LIFETIME_S and issued_at > revoked.get(user, 0)
+    claim = _challenge_claim(match[1], user, issued_at, revoked.get(user, 0))
+    return _is_signed(ring, "tfa", claim, match[3]) and -CLOCK_SKEW_S <= now - issued_at < CHALLENGE_LIFETIME_S
+
+
+def _challenge_claim(claim: str, user: str, issued_at: int, revoked_at: int) -> str:
+    return f"{claim}:{user}" if issued_at > revoked_at else _after(f"{claim}:{user}", revoked_at)
+
+
+def _after(claim: str, revoked_at: int) -> str:
+    return f"{claim} after {revoked_at}"
 
 
 def challenged_at(text: str) -> int:

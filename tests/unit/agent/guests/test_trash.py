@@ -241,7 +241,7 @@ async def fill_trash(node, monkeypatch):
     now = time.time()
     for vmid in (102, 100, 101):
         with monkeypatch.context() as patched:
-            patched.setattr("agent.storage.trash.time", type("Clock", (), {"time": lambda at=now - 200 + vmid: at}))
+            patched.setattr("clusterfs.cluster_time.now", lambda at=now - 200 + vmid: at)
             await node.run(remove_volume, await node.disk(b"x", vmid))
 
 

@@ -31,7 +31,7 @@ async def test_a_long_purge_keeps_other_nodes_away(tmp_path, monkeypatch):
     await node.run(remove_volume, await node.disk(b"x", storage="nas"))
     monkeypatch.setattr("agent.storage.trash._RENEW_S", 0.01, raising=False)
     purge = await begin_slow_purge(node, monkeypatch)
-    monkeypatch.setattr("agent.storage.trash.time", type("Clock", (), {"time": lambda: time.time() + DAY_S / 24}))
+    monkeypatch.setattr("clusterfs.cluster_time.now", lambda: time.time() + DAY_S / 24)
     await asyncio.sleep(0.1)
     await Node(tmp_path, "n2", node.store).sweep("nas", 1 / 24)
     purge.cancel()
@@ -82,3 +82,14 @@ async def test_a_volume_that_cannot_be_purged_does_not_keep_the_storage_full(tmp
     for _ in range(2):
         await node.sweep("local")
     assert [entry.id for entry in await node.trash.records.all()] == [oldest.id]
+
+
+async def test_nothing_expires_by_a_clock_that_is_in_doubt(tmp_path, monkeypatch):
+    node = Node(tmp_path)
+    await node.run(remove_volume, await node.disk(b"x"))
+    monkeypatch.setattr("clusterfs.cluster_time.is_clock_trusted", lambda: False)
+    await node.sweep("local", 366)
+    assert len(node.files()) == 1
+    node.free_bytes = 0
+    await node.sweep("local", 366)
+    assert not node.files()

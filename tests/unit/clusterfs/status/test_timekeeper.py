@@ -98,7 +98,7 @@ def test_a_node_that_starts_with_an_implausible_clock_dates_nothing_for_a_while(
     node.wrong_s = jump_s
     node.start()
     assert node.view() == (jump_s, None, False)
-    assert cluster_time.latest() >= node.recorded_s
+    assert cluster_time.not_in_the_past(cluster_time.now()) >= node.recorded_s
     node.wait(IMPLAUSIBLE_WAIT_S)
     assert node.view() == (jump_s, jump_s, True)
 

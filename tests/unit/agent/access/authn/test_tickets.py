@@ -159,3 +159,24 @@ async def test_passwords_use_argon2id_and_missing_hash_never_matches(monkeypatch
 
 def test_key_outlasts_ticket_lifetime() -> None:
     assert tickets.LIFETIME_S < tickets.KEY_LIFETIME_S
+
+
+@pytest.mark.parametrize("ahead_s", [3, 200, 7200, 366 * 86_400])
+def test_a_revocation_in_the_future_ends_only_earlier_tickets(ahead_s: int) -> None:
+    at = int(NOW) + ahead_s
+    ticket = issue(RING, "alice@pve", now=NOW, not_before=at)
+    asked = tickets.challenge(RING, "alice@pve", "{}", now=NOW, not_before=at)
+    assert verify(RING, ticket, now=NOW, revoked={"alice@pve": at}).issued_at > at
+    assert tickets.is_challenge(RING, asked, "alice@pve", now=NOW, revoked={"alice@pve": at})
+    assert not is_good(RING, TICKET, revoked={"alice@pve": at})
+    assert not is_good(RING, ticket, revoked={"alice@pve": at + 1})
+    assert not tickets.is_challenge(RING, asked, "alice@pve", now=NOW, revoked={"alice@pve": at + 1})
+    assert not is_good(RING, ticket, now=NOW + 7300, revoked={"alice@pve": at})
+
+
+def test_a_key_and_failures_from_the_future_do_not_last() -> None:
+    assert RING.is_due(NOW - 366 * 86_400)
+    throttle = LoginThrottle()
+    for _ in range(9):
+        throttle.failed("alice@pve", "a", now=NOW + 7200)
+    assert throttle.wait_s("alice@pve", "a", now=NOW) == 0
