@@ -3,11 +3,12 @@
 Each write records the current caller as its author.
 """
 
+from collections.abc import Mapping
 from contextlib import suppress
 
 from agent.store.connection import LocalClusterfs
 from kvorum.errors import NotFound, PermissionDenied
-from kvorum.v1 import store_pb2
+from kvorum.v1 import settings_pb2, store_pb2
 
 from .caller import current_caller
 
@@ -48,6 +49,25 @@ class StoreFiles:
             self._clusterfs.store.WriteEntry, request, author=_author()
         )
         return response.entry
+
+    async def write_all(self, files: Mapping[str, tuple[bytes, int]], *, reason: str = "") -> int:
+        """Write files atomically. Each value is the content and the expected version, or 0 for a new file."""
+        request = store_pb2.WriteEntriesRequest(reason=reason)
+        for path, (content, version) in files.items():
+            condition = (
+                store_pb2.Precondition(expected_version=version) if version else store_pb2.Precondition(absent=True)
+            )
+            request.files.add(path=path, content=content, precondition=condition)
+        response: store_pb2.WriteEntriesResponse = await self._clusterfs.ask(
+            self._clusterfs.store.WriteEntries, request, author=_author()
+        )
+        return response.index
+
+    async def max_file_bytes(self) -> int:
+        response: settings_pb2.GetSettingsResponse = await self._clusterfs.ask(
+            self._clusterfs.settings.GetSettings, settings_pb2.GetSettingsRequest()
+        )
+        return response.settings.max_file_bytes
 
     async def delete(self, path: str, *, reason: str = "") -> None:
         """Delete the entry if it exists."""

@@ -96,13 +96,19 @@ def delete_user(name: str, *, keeps_access: bool = False) -> Edit:
         require_user(config, name)
         if name == ROOT_USER:
             raise Refused(f"{ROOT_USER} cannot be deleted", remedy="it is the nodes' root account")
-        for token in tokens_of(config, name):
-            config = delete_token(token.id)(config)
-        if not keeps_access:
-            config = _in_groups(config, name, ()).without_grants(lambda grant: grant.subject == name)
-        return config.without_item(User, name)
+        return without_users(config, frozenset({name}), keeps_access=keeps_access)
 
     return edit
+
+
+def without_users(config: UserConfig, names: frozenset[str], *, keeps_access: bool) -> UserConfig:
+    """Do what `delete_user` does for any number of users, in time that does not grow with that number."""
+    tokens = {token.id for token in config.tokens.values() if token.user in names}
+    subjects = tokens if keeps_access else tokens | names
+    groups = [] if keeps_access else [one for one in config.groups.values() if not names.isdisjoint(one.members)]
+    smaller = (replace(group, members=tuple(one for one in group.members if one not in names)) for group in groups)
+    config = config.with_items(smaller).without_grants(lambda grant: grant.subject in subjects)
+    return config.without_items(Token, tokens).without_items(User, names)
 
 
 def require_user(config: UserConfig, name: str) -> User:

@@ -12,7 +12,7 @@ last of several definitions wins. `agent.access.authz.permissions` computes the 
 """
 
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import TypeVar
 from urllib.parse import quote, unquote
@@ -199,7 +199,10 @@ class UserConfig:
 
     def without_item(self, kind: type[Item], name: str) -> "UserConfig":
         """Return a copy without the item. A missing item is ignored."""
-        kept = (row for row in self.rows if not (type(row.item) is kind and row.item.id == name))
+        return self.without_items(kind, {name})
+
+    def without_items(self, kind: type[Item], names: Container[str]) -> "UserConfig":
+        kept = (row for row in self.rows if not (type(row.item) is kind and row.item.id in names))
         return UserConfig(tuple(kept))
 
     def with_grant(self, grant: Grant) -> "UserConfig":

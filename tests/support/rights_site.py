@@ -54,6 +54,10 @@ _PATHS = {100: "qemu-server", 101: "lxc", 102: "qemu-server", 200: "qemu-server"
 
 class _Store(FakeStore):
     nodes = ("n1",)
+    file_bytes = 1 << 20
+
+    async def max_file_bytes(self):
+        return self.file_bytes
 
     async def status(self):
         return SimpleNamespace(members=[SimpleNamespace(name=one, witness=False, connected=True) for one in self.nodes])

@@ -183,10 +183,8 @@ def _sync_users(
     config = config.with_items(user for id_, user in wanted.items() if present.get(id_) != user)
     vanished = sorted(set(present) - set(wanted))
     if "entry" in options.vanished:
-        for id_ in vanished:
-            config = user_edits.delete_user(id_, keeps_access=options.keeps_grants)(config)
-            sync_log.lines.append(f"user {id_}: {_removal(options)}")
-        return config, vanished
+        sync_log.lines += [f"user {id_}: {_removal(options)}" for id_ in vanished]
+        return user_edits.without_users(config, frozenset(vanished), keeps_access=options.keeps_grants), vanished
     return _without_grants(config, frozenset(vanished), options, sync_log), []
 
 
@@ -251,10 +249,9 @@ def _sync_groups(
         sync_log.warnings.append(f"the directory returned no groups: keeping the {len(vanished)} existing ones")
         return config
     if "entry" in options.vanished:
-        for id_ in vanished:
-            config = config.without_item(Group, id_) if options.keeps_grants else user_edits.delete_group(id_)(config)
-            sync_log.lines.append(f"group {id_}: {_removal(options)}")
-        return config
+        sync_log.lines += [f"group {id_}: {_removal(options)}" for id_ in vanished]
+        subjects = set() if options.keeps_grants else {f"@{id_}" for id_ in vanished}
+        return config.without_items(Group, {*vanished}).without_grants(lambda grant: grant.subject in subjects)
     return _without_grants(config, frozenset(f"@{id_}" for id_ in vanished), options, sync_log)
 
 

@@ -117,8 +117,9 @@ class OpenId:
     async def _join(self, realm: RealmConfig, user: str, claimed: object) -> None:
         """Update the user's memberships from the groups claim. Groups are named GROUP-REALM, as in a directory sync."""
         if not isinstance(claimed, list):
-            log.warning("realm %s: %s has no list of groups in '%s'", realm.name, user, realm.options["groups-claim"])
-            return
+            # Providers omit the claim for a user without groups, and some send a single group as a string.
+            log.info("realm %s: %s has no list of groups in '%s'", realm.name, user, realm.options["groups-claim"])
+            claimed = [claimed] if isinstance(claimed, str) else []
         known = await self._register.known()
         foreign = foreign_group_suffixes(realm.name, known.realms.by_name)
         wanted = [name for name in _groups_of(realm, claimed) if not name.endswith(foreign)]

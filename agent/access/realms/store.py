@@ -3,20 +3,24 @@
 The edits themselves are in `agent.access.realms.config` and `agent.access.realms.ldap_sync`.
 """
 
-from collections.abc import Mapping, Sequence
+import asyncio
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING
 
 from agent.access.authn.login import Authenticator
-from agent.access.user_store import UserStore
+from agent.access.user_store import SECRET_FILES, without_secrets
 from agent.store import edit as store_edit
+from agent.store import transaction
 from kvorum.config.sections import SectionConfig
 from kvorum.config.user_cfg import USER_CFG, UserConfig
-from kvorum.errors import InvalidInput, StaleVersion, Unsupported
+from kvorum.errors import AlreadyExists, InvalidInput, QuotaExceeded, StaleVersion, Unsupported
 
 from . import config
 from .config import DOMAINS_CFG, Edit, RealmConfig, Realms, secret_path
 from .ldap import LdapRealm
-from .ldap_sync import DirectoryEntries, SyncOptions, SyncResult, sync
+from .ldap_sync import SyncOptions, SyncResult, sync
 
 if TYPE_CHECKING:
     from agent.tasks import TaskHandle
@@ -31,7 +35,6 @@ class RealmStore:
     def __init__(self, access: Authenticator) -> None:
         self._access = access
         self._register = access.register
-        self._user_store = UserStore(access.register)
 
     async def create(
         self, name: str, type_: str, options: Mapping[str, str], *, secret: str = "", is_checked: bool = False
@@ -105,18 +108,15 @@ class RealmStore:
     ) -> Sequence[str]:
         """Sync the realm's users and groups, and return the warnings.
 
-        Errors from `LdapRealm.read` or `ldap_sync.sync` leave them unchanged.
+        An error leaves them unchanged.
         """
         realm = await self.directory(name)
         handle.progress(-1, f"reading {spec.scope} of realm {name}")
         found = await self._ldap(realm).read(spec.scope)
         others = [other for other in (await self._register.known()).realms.by_name if other != name]
-        outcome = await self._take_over(realm, spec, is_dry_run=True, found=found, others=others)
-        if not is_dry_run:
-            if outcome.removed_users:
-                # Delete secrets first, so that a partial failure leaves users who cannot log in.
-                await self._user_store.forget_secrets(outcome.removed_users)
-            outcome = await self._take_over(realm, spec, is_dry_run=False, found=found, others=others)
+        is_exact = realm.is_case_sensitive
+        edit = partial(sync, realm=name, found=found, options=spec, other_realms=others, is_case_sensitive=is_exact)
+        outcome = await self._take_over(edit, reason=f"realms: sync {name}", is_dry_run=is_dry_run)
         for line in outcome.lines:
             handle.log(line)
         for line in outcome.warnings:
@@ -126,19 +126,34 @@ class RealmStore:
         return outcome.warnings
 
     async def _take_over(
-        self, realm: RealmConfig, spec: SyncOptions, *, is_dry_run: bool, found: DirectoryEntries, others: Sequence[str]
+        self, edit: Callable[[UserConfig], SyncResult], *, reason: str, is_dry_run: bool
     ) -> SyncResult:
-        def edit(content: bytes) -> tuple[SyncResult, bytes]:
-            before = UserConfig.parse(content)
-            is_exact = realm.is_case_sensitive
-            outcome = sync(before, realm.name, found, spec, other_realms=others, is_case_sensitive=is_exact)
-            return outcome, content if outcome.config == before else outcome.config.to_bytes()
+        """Write the users, and delete the secrets of those that are removed, in one commit."""
+        files = self._register.files
+        limit = await files.max_file_bytes()
+        for _ in range(store_edit.TRIES):
+            stored = {path: await store_edit.load(files, path, linearizable=True) for path in (USER_CFG, *SECRET_FILES)}
+            outcome, changed = await asyncio.to_thread(_synced_files, stored, edit, limit, self._register.now())
+            if is_dry_run or not changed:
+                return outcome
+            with suppress(StaleVersion, AlreadyExists):
+                await self._write(changed, reason)
+                await self._register.reload()
+                return outcome
+        raise StaleVersion(f"cannot update {USER_CFG}: too many concurrent changes", remedy="try again")
 
-        outcome, _ = await store_edit.change(
-            self._register.files, USER_CFG, edit, reason=f"realms: sync {realm.name}", is_dry_run=is_dry_run
-        )
-        await self._register.reload()
-        return outcome
+    async def _write(self, changed: Mapping[str, tuple[bytes, int]], reason: str) -> None:
+        files = self._register.files
+        # A cluster's first commit of several files needs all nodes online.
+        with suppress(Unsupported):
+            if len(changed) > 1:
+                await transaction.write_all(files, changed, reason=reason)
+                return
+        # The secrets go first, so that an interruption leaves none for the next user of that name.
+        for path, (content, version) in sorted(changed.items(), key=lambda item: item[0] == USER_CFG):
+            await files.write(
+                path, content, expected_version=version or None, absent=not version, parents=True, reason=reason
+            )
 
     async def _change(
         self, name: str, edit: Edit, secret: str, reason: str, *, is_checked: bool = False, drops_secret: bool = False
@@ -169,6 +184,25 @@ class RealmStore:
             return secret or await self._access.realm_secret(realm.name)
 
         return LdapRealm(realm, read)
+
+
+def _synced_files(
+    stored: Mapping[str, tuple[bytes, int]], edit: Callable[[UserConfig], SyncResult], limit: int, now: float
+) -> tuple[SyncResult, dict[str, tuple[bytes, int]]]:
+    """Return a sync's result, and the files that it changes with their versions. Raises QuotaExceeded."""
+    before = UserConfig.parse(stored[USER_CFG][0])
+    outcome = edit(before)
+    contents = {} if outcome.config == before else {USER_CFG: outcome.config.to_bytes()}
+    if gone := frozenset(outcome.removed_users):
+        contents |= {path: without_secrets(path, stored[path][0], gone, now=now) for path in SECRET_FILES}
+    changed = {path: (content, stored[path][1]) for path, content in contents.items() if content != stored[path][0]}
+    for path, (content, _) in changed.items():
+        if len(content) > limit:
+            raise QuotaExceeded(
+                f"the sync would make {path} {len(content)} bytes long, but the store allows {limit}",
+                remedy="narrow the realm's filter, or raise the file size limit with 'kvorum store limits'",
+            )
+    return outcome, changed
 
 
 def directory_of(realms: Realms, name: str) -> RealmConfig:

@@ -275,3 +275,11 @@ async def test_provider_failure_details_are_hidden_before_login(site: Site, rais
     await site.realm(**{"issuer-url": "https://127.0.0.1:9"})
     with raises(errors.Timeout, "realm sso is unavailable"):
         await site.url()
+
+
+async def test_a_login_keeps_only_the_groups_that_it_confirms(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    await site.realm(**{"autocreate": "1", "groups-claim": "groups", "groups-autocreate": "1", "groups-overwrite": "1"})
+    for claim, groups in (({"groups": ["admins"]}, ["admins-sso"]), ({}, []), ({"groups": "ops"}, ["ops-sso"])):
+        monkeypatch.setitem(PEOPLE, "1", {"preferred_username": "alice", **claim})
+        await site.login(await site.browse())
+        assert [*(await site.user("alice@sso")).groups] == groups

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from agent.access.realms.ldap_sync import SyncOptions
 from agent.access.realms.store import RealmStore
 from agent.backup.jobs import Scheduler
 from agent.health.realm_sync_check import RealmSyncCheck
@@ -13,7 +14,9 @@ from agent.realm_sync import runner, state
 from agent.tasks import TaskRunner
 from kvorum.config.backup import check_jobs
 from kvorum.config.user_cfg import USER_CFG, UserConfig
+from kvorum.errors import QuotaExceeded
 
+from support.guest_fakes import FakeHandle
 from support.rights_site import running_site
 from support.slapd import READERS_PASSWORD, running_slapd, settings
 
@@ -322,3 +325,19 @@ async def test_the_job_of_a_deleted_realm_fails_until_it_is_disabled(site, clust
     assert "domain 'corp' does not exist" in (await problems(site))["realm-sync-failed/sync"]
     assert await site.outcome("PUT", JOB, {"enabled": 0}) == "OK"
     assert await problems(site) == {}
+
+
+async def test_a_sync_changes_all_files_or_none(site):
+    site.put(USER_CFG, site.store.text(USER_CFG) + "user:gone@corp:1:0::::::\ntoken:gone@corp!t:0:0::\n")
+    site.put("priv/token.cfg", site.store.text("priv/token.cfg") + "gone@corp!t sha256:00\n")
+    realms, options = RealmStore(site.access), SyncOptions("both", vanished=frozenset({"entry", "acl"}))
+    site.store.file_bytes = len(site.store.text(USER_CFG))
+    before = dict(site.store.entries)
+    for is_dry_run in (True, False):
+        with pytest.raises(QuotaExceeded, match=USER_CFG):
+            await realms.sync("corp", options, FakeHandle(), is_dry_run=is_dry_run)
+    assert site.store.entries == before
+    site.store.file_bytes = 1 << 20
+    await realms.sync("corp", options, FakeHandle())
+    assert "gone@corp" not in site.store.text(USER_CFG) + site.store.text("priv/token.cfg")
+    assert len({site.store.entries[path].version for path in (USER_CFG, "priv/token.cfg")}) == 1
