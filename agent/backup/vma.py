@@ -6,6 +6,7 @@ cluster of every device. Checksums cover only the headers.
 """
 
 import hashlib
+import re
 import struct
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
@@ -17,7 +18,9 @@ from kvorum.errors import InvalidInput
 BLOCK, CLUSTER, SLOTS = 4096, 65536, 59
 EXTENT_BYTES = SLOTS * CLUSTER
 BLOB_MAX = 0xFFFF
-HEADER_MAX = 1 << 20
+# A larger file is stored as NAME.part1, NAME.part2 and so on, so that other readers cannot take a part for the whole.
+_PART = re.compile(r"(.+)\.part[0-9]+")
+HEADER_MAX = 8 << 20
 DEVICE_MAX = CLUSTER << 32
 
 _START = struct.Struct(">4sI16sq16sIII")
@@ -58,9 +61,7 @@ def encode_header(header: Header) -> bytes:
         data.extend(len(blob).to_bytes(2, "little") + blob)
         return offset
 
-    for index, (name, content) in enumerate(header.files.items()):
-        if len(content) > BLOB_MAX:
-            raise InvalidInput(f"{name} has {len(content)} bytes, but a VMA archive allows only {BLOB_MAX}")
+    for index, (name, content) in enumerate(_parts(header.files)):
         struct.pack_into(">I", data, _NAMES_AT + 4 * index, add(name.encode() + b"\0"))
         struct.pack_into(">I", data, _CONTENTS_AT + 4 * index, add(content))
     for number, device in header.devices.items():
@@ -69,6 +70,15 @@ def encode_header(header: Header) -> bytes:
     _START.pack_into(data, 0, b"VMA\0", 1, header.uuid, header.time_s, b"", _BLOBS_AT, len(data) - _BLOBS_AT, len(data))
     data[32:48] = _checksum(bytes(data), 32)
     return bytes(data)
+
+
+def _parts(files: Mapping[str, bytes]) -> Iterator[tuple[str, bytes]]:
+    for name, content in files.items():
+        if len(content) <= BLOB_MAX:
+            yield name, content
+            continue
+        for number, start in enumerate(range(0, len(content), BLOB_MAX), start=1):
+            yield f"{name}.part{number}", content[start : start + BLOB_MAX]
 
 
 def encode_extent(uuid: bytes, device: int, offset: int, length: int, data: bytearray | None) -> list[memoryview]:
@@ -116,7 +126,10 @@ def read_header(stream: BufferedIOBase) -> Header:
         return blob(offset).rstrip(b"\0")[:255].decode(errors="replace")
 
     names, contents = (struct.unpack_from(">256I", data, at) for at in (_NAMES_AT, _CONTENTS_AT))
-    files = {name(at): blob(content) for at, content in zip(names, contents, strict=True) if at}
+    files: dict[str, bytes] = {}
+    for key, content in {name(at): blob(content) for at, content in zip(names, contents, strict=True) if at}.items():
+        whole = part[1] if (part := _PART.fullmatch(key)) else key
+        files[whole] = files.get(whole, b"") + content
     table = enumerate(_DEVICE.iter_unpack(data[_DEVICES_AT:_BLOBS_AT]))
     devices = {number: Device(name(at), length) for number, (at, length) in table if number and at}
     if len({device.name for device in devices.values() if 0 < device.size <= DEVICE_MAX}) < len(devices):

@@ -14,6 +14,7 @@ from kvorum.privileges import BUILT_IN_ROLES, NO_ACCESS, ROOT_USER
 _WORD = re.compile(r"[^:,;\s]+")
 _PATH = re.compile(r"/[^:]*")
 _MAX_PATH_PARTS = 6
+_UNKNOWN_SUBJECT = "unknown user, group or token"
 
 
 def check(content: bytes, path: str = USER_CFG) -> list[Problem]:
@@ -31,6 +32,12 @@ def problems_of(config: UserConfig, path: str = USER_CFG) -> list[Problem]:
         causes = dict.fromkeys(_unknown_references(row, subjects, roles))
         found += (Problem(path, number, cause, is_warning=True) for cause in causes)
     return found
+
+
+def acl_problems(config: UserConfig) -> list[str]:
+    """Return what makes an ACL line have another effect than it seems to, as lines of text."""
+    found = (one for one in problems_of(config) if not one.is_warning or not one.cause.startswith(_UNKNOWN_SUBJECT))
+    return [f"line {one.line}: {one.cause}" for one in found]
 
 
 def with_denials(config: UserConfig) -> UserConfig:
@@ -77,7 +84,7 @@ def _unknown_references(row: Row, subjects: set[str], roles: set[str]) -> Iterat
         named += row.item.members
     elif isinstance(row.item, Token):
         named.append(row.item.user)
-    yield from (f"unknown user, group or token '{name}'" for name in named if name not in subjects)
+    yield from (f"{_UNKNOWN_SUBJECT} '{name}'" for name in named if name not in subjects)
     for grant in row.grants:
         if grant.role not in roles:
             yield f"unknown role '{grant.role}'{did_you_mean(grant.role, roles)}"

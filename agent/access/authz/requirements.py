@@ -294,8 +294,11 @@ def _lacking_to_grant(need: ChangesAcl, request: Any, principal: Principal) -> s
     for role in need.roles(request):
         given = principal.acl_index.roles.get(role, frozenset())
         # NoAccess cannot be delegated, because it removes other users' privileges.
-        if not given or not all(one in held and (held[one] or not need.is_propagated(request)) for one in given):
+        if not given or not given <= held.keys():
             return f"Permissions.Modify on {path}, or all privileges of {role}"
+        # A guest has no paths below it.
+        if need.is_propagated(request) and not path.startswith("/vms/") and not all(held[one] for one in given):
+            return f"Permissions.Modify on {path}, or all privileges of {role} with propagation (or use propagate=0)"
     return ""
 
 

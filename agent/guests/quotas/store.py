@@ -194,7 +194,7 @@ class Quotas:
                     continue
                 await self._require_current(files)
                 ledgers = {path: Ledger.load(content) for path, (content, _) in guards.items()}
-                others = [await self._moved(vmid, guards) for vmid in moved]
+                others = [await self._moved(vmid, guards, is_counted=bool(after.with_quota(vmid))) for vmid in moved]
                 effect = effect_of((*changes, *others), before, after, ledgers)
                 await self._require_within(effect, after)
                 if self.is_dry_run:
@@ -223,14 +223,21 @@ class Quotas:
             if (await load(self.store, path))[1] != files[path][1]:
                 raise StaleVersion(f"{path} has changed", remedy="read it again")
 
-    async def _moved(self, vmid: Vmid, guards: dict[str, tuple[bytes, int]]) -> GuestChange:
-        """Return the change of a guest that only moves between pools, and add its config to the guards."""
+    async def _moved(self, vmid: Vmid, guards: dict[str, tuple[bytes, int]], *, is_counted: bool) -> GuestChange:
+        """Return the change of a guest that only moves between pools, and add its config to the guards.
+
+        If it `is_counted` towards a quota, the volumes without a stated size are measured.
+        """
         while file := await self._find(vmid):
             guard = await load(self.store, file.path)
             if guard[1] == file.version:
                 guards[file.path] = guard
                 break
-        return GuestChange(vmid, file, file)
+        measured: dict[str, int] = {}
+        for volid, stated in stored_demand(file).volumes.items() if file and is_counted else ():
+            if stated is None:
+                measured |= await self._measured(volid, is_required=False)
+        return GuestChange(vmid, file, file, measured)
 
     async def _require_within(self, effect: Effect, pools: Pools) -> None:
         for pool, growth in sorted(effect.growth.items()) if self.is_enforced else ():

@@ -21,6 +21,7 @@ from agent.services.access import access_messages as messages
 from agent.services.access.access_requests import edit_of, optional_field, token_spec, user_spec
 from agent.services.access.quota import change_pools
 from kvorum.config.user_cfg import UserConfig, parse_path, user_of
+from kvorum.config.user_cfg_check import acl_problems
 from kvorum.errors import ConfigError
 from kvorum.privileges import BUILT_IN_ROLES, ROOT_USER
 from kvorum.v1 import access_pb2 as pb
@@ -214,7 +215,7 @@ class AccessAdmin(access_pb2_grpc.AccessServiceServicer):
             for one in sorted(config.grants, key=lambda one: one.key)
             if path in ("", one.path)
         ]
-        return pb.ListAclResponse(entries=entries, problems=config.problems)
+        return pb.ListAclResponse(entries=entries, problems=acl_problems(config))
 
     async def UpdateAcl(self, request: pb.UpdateAclRequest, context: Any) -> pb.UpdateAclResponse:
         verb = "revoke" if request.delete else "grant"

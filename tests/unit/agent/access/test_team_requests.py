@@ -308,7 +308,7 @@ async def test_a_prune_preview_hides_the_backups_of_other_teams(site):
 async def test_a_team_sees_and_revokes_its_own_grant(site):
     site.grant(TEAM)
     grant = {"path": "/vms/100", "users": "bob@pve", "roles": "PVEVMUser"}
-    assert await site.outcome("PUT", "/access/acl", {**grant, "propagate": 0}) == "OK"
+    assert await site.outcome("PUT", "/access/acl", grant) == "OK"
     assert [row["path"] for row in (await site.ask("GET", "/access/acl"))[2]["data"]] == ["/vms/100"]
     assert await site.outcome("PUT", "/access/acl", {**grant, "delete": 1}) == "OK"
     assert (await site.ask("GET", "/access/acl"))[2]["data"] == []

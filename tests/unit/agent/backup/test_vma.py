@@ -76,3 +76,11 @@ def test_fuzzed_headers_with_valid_checksums_stay_inside_the_disks():
         except InvalidInput:
             refused += 1
     assert 300 < refused < 1000
+
+
+@pytest.mark.parametrize("size", [vma.BLOB_MAX, vma.BLOB_MAX + 1, 3 << 20])
+def test_files_as_large_as_the_store_allows_fit(size):
+    files = {name: random.Random(name).randbytes(size) for name in ("qemu-server.conf", "qemu-server.fw")}
+    encoded = vma.encode_header(vma.Header(b"u" * 16, 7, files, {}))
+    assert vma.read_header(io.BytesIO(encoded)).files == files
+    assert (b"qemu-server.conf\0" in encoded) == (size == vma.BLOB_MAX)

@@ -314,3 +314,12 @@ async def test_a_check_reads_no_guest_of_another_pool(tmp_path):
 def test_changes_that_need_the_right_to_set_the_quota(users, quotas, loosened):
     before = parse_pools(b"pool:web::100::\n", b"web: guests=2\n")
     assert loosened_quotas(before, parse_pools(users.encode(), quotas.encode())) == loosened
+
+
+async def test_a_detached_disk_is_measured_when_its_guest_joins(tmp_path):
+    site = Site(tmp_path, "web: disk=8M")
+    await site.store.write("nodes/n1/qemu-server/200.conf", f"unused0: {site.volume(200, 0, 7)}\n".encode())
+    await site.refused(site.move(200, "web"))
+    site.volume(200, 0, 6)
+    await site.move(200, "web")
+    assert (await site.used())[3] == 8

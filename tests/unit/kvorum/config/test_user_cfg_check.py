@@ -5,7 +5,7 @@ import pytest
 from agent.access import cache
 from agent.access.authz.permissions import may
 from kvorum.config.user_cfg import User, UserConfig
-from kvorum.config.user_cfg_check import check
+from kvorum.config.user_cfg_check import acl_problems, check
 
 USERS = "user:ann@pve:1:0::::Büro::\nuser:bob@pve:1:0::::::\n"
 ADMINS = USERS + "acl:1:/:ann@pve,bob@pve:Administrator:\n"
@@ -48,3 +48,8 @@ def test_a_damaged_restriction_still_restricts(lines):
 
 def test_an_empty_path_does_not_grant_everything():
     assert not can_start((USERS + "acl:1::ann@pve:Administrator:").encode(), "ann@pve")
+
+
+def test_the_acl_list_names_a_misspelt_role():
+    config = UserConfig.parse("acl:1:/vms:gone@pve:NoAcess:\n")
+    assert acl_problems(config) == ["line 1: unknown role 'NoAcess' (did you mean 'NoAccess'?)"]

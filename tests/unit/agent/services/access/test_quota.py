@@ -123,3 +123,12 @@ async def test_an_import_over_the_quota_writes_nothing(site):
         await service.ImportPveConfig(ImportPveConfigRequest(files=request.files, dry_run=True), None)
         assert "nodes/n1/qemu-server/150.conf" not in site.store.entries
         assert (await service.ImportPveConfig(request, None)).applied
+
+
+async def test_limits_can_be_written_back_as_they_were_read(site):
+    site.grant("/pool PVEPoolAdmin")
+    assert await site.outcome("PUT", QUOTAS, {"poolid": "team", "memory": 640, "disk": 100}) == "OK"
+    before = site.store.text("quotas.cfg")
+    (quota,) = (await site.ask("GET", QUOTAS, {"poolid": "team"}))[2]["data"]
+    assert await site.outcome("PUT", QUOTAS, {"poolid": "team", **quota["limits"]}) == "OK"
+    assert site.store.text("quotas.cfg") == before and "memory=640M,disk=100G" in before
