@@ -23,7 +23,7 @@ from ha import lease_state
 from kvorum.config import GuestConfig
 from kvorum.config.options import is_enabled
 from kvorum.config.snapshots import unfinished
-from kvorum.errors import ConfigError, Locked, NotFound, Refused, StaleVersion
+from kvorum.errors import ConfigError, Locked, NotFound, Refused, StaleVersion, Unreachable
 from kvorum.ids import NodeName, Vmid, Volid
 
 from .disk_config import Disk, is_common_content, used_disks
@@ -39,6 +39,18 @@ class OperationStore(WritableStore, Protocol):
 
     async def move(self, path: str, new_path: str, *, expected_version: int = 0, reason: str = "") -> StoredEntry: ...
     async def delete(self, path: str, *, expected_version: int = 0, reason: str = "") -> None: ...
+
+
+@dataclass(frozen=True, slots=True)
+class Activity:
+    """Whether a guest is about to open volumes, in a start or a hotplug, and whether it has a process."""
+
+    is_opening: bool
+    is_running: bool
+
+
+async def _no_other_nodes(file: GuestFile) -> Activity:
+    raise Unreachable(f"cannot reach node {file.node}")
 
 
 @dataclass(kw_only=True)
@@ -59,6 +71,9 @@ class OperationContext:
     rebooting: set[Vmid] = field(default_factory=set)
     # IDs of new guests whose placeholder config is about to be written.
     reserving: set[Vmid] = field(default_factory=set)
+    # Guests that are about to open volumes, and the query of another node's guest. See `volume_writers`.
+    opening_volumes: set[Vmid] = field(default_factory=set)
+    remote_activity: Callable[[GuestFile], Awaitable[Activity]] = _no_other_nodes
     # Guests whose `lock: backup` belongs to a running task.
     backing_up: set[Vmid] = field(default_factory=set)
     # When a task last set out to stop each guest, in monotonic time.

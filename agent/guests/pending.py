@@ -1,6 +1,7 @@
 """Application of pending changes: live where the driver can, otherwise at the next start."""
 
 from collections.abc import Collection
+from contextlib import AsyncExitStack
 from dataclasses import replace
 
 from agent.hypervisors.capabilities import Hotplug
@@ -17,6 +18,7 @@ from .inventory import GuestFile
 from .unused import own_disks, track_unused
 from .volume_access import free_if_unreferenced
 from .volume_activation import activate_guest
+from .volume_writers import sole_writer
 
 
 async def apply_pending(context: OperationContext, handle: TaskHandle, file: GuestFile) -> GuestFile:
@@ -45,20 +47,22 @@ async def hotplug(context: OperationContext, handle: TaskHandle, file: GuestFile
         option, is_applied = options.find(file.kind, key), False
         if isinstance(driver, Hotplug) and option is not None and option.change != "restart":
             changed = replace(file, text=with_applied(file.config, {key: value}).render())
-            try:
-                storages = await context.storages()
-                old, new = resolve(file, storages), await activate_guest(changed, storages)
-                if option.change == "usb" and isinstance(driver, KvmDriver):
-                    is_applied = await usb.apply_live(context, driver, old, new, key)
-                else:
-                    is_applied = await driver.apply_live(old, new, key)
-            except InvalidInput as error:
-                # It may be valid together with another pending change, such as more `vcpus` with more `cores`.
-                handle.log(f"{key} cannot change live: {error.message}")
-            except KvorumError as error:
-                failures.append(f"{key}: {error.message}")
-        if is_applied:
-            file = await _record(context, file, {key: value})
+            async with AsyncExitStack() as until_recorded:
+                try:
+                    await until_recorded.enter_async_context(sole_writer(context, changed, [key]))
+                    storages = await context.storages()
+                    old, new = resolve(file, storages), await activate_guest(changed, storages)
+                    if option.change == "usb" and isinstance(driver, KvmDriver):
+                        is_applied = await usb.apply_live(context, driver, old, new, key)
+                    else:
+                        is_applied = await driver.apply_live(old, new, key)
+                except InvalidInput as error:
+                    # It may be valid together with another pending change, such as more `vcpus` with more `cores`.
+                    handle.log(f"{key} cannot change live: {error.message}")
+                except KvorumError as error:
+                    failures.append(f"{key}: {error.message}")
+                if is_applied:
+                    file = await _record(context, file, {key: value})
         handle.log(f"{key}: {'applied to the running guest' if is_applied else 'pending until the next start'}")
     for obstacle in await hardware_obstacles(context, file) if pending_changes(file.config) else ():
         handle.warn(f"the guest will not start with its pending changes: {obstacle}")

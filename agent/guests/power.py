@@ -36,6 +36,7 @@ from .inventory import GuestFile, GuestKind
 from .pending import apply_pending
 from .preflight import local_obstacles
 from .volume_activation import activate_guest, deactivate_guest
+from .volume_writers import sole_writer
 
 log = logging.getLogger(__name__)
 
@@ -129,8 +130,9 @@ async def start_now(
     )
     notice = asyncio.get_running_loop().call_later(HANG_S, handle.progress, -1.0, hangs)
     try:
-        guest = replace(await activate_guest(file, storages, permit), starts_paused=is_paused)
-        await vm_start.launch(context, handle, file, vm_start.on_overlays(guest, overlays or {}), permit)
+        async with sole_writer(context, file):
+            guest = replace(await activate_guest(file, storages, permit), starts_paused=is_paused)
+            await vm_start.launch(context, handle, file, vm_start.on_overlays(guest, overlays or {}), permit)
     except KvorumError:
         await deactivate_guest(file, storages)
         raise

@@ -5,6 +5,7 @@ import os
 from collections.abc import Awaitable, Callable, Mapping
 
 from agent.devices.passthrough import load_mappings, mapped_on
+from agent.storage.trash_records import entry_id_of
 from kvorum.config import GuestConfig
 from kvorum.config.pending import effective
 from kvorum.errors import InvalidInput, KvorumError, NotFound, Unreachable
@@ -12,7 +13,7 @@ from kvorum.ids import Volid
 from kvorum.preflight import NodeFacts, Obstacle, StorageFacts, preflight, requirements
 
 from .context import OperationContext
-from .disk_config import parse_disk
+from .disk_config import is_disk_key, parse_disk
 from .inventory import GuestFile, GuestKind
 from .volume_allocation import content_of, plan_volumes
 
@@ -75,6 +76,10 @@ async def check_resources(
         # The option table cannot require it, because a restore takes it from the backup.
         if not parse_disk(key := f"mp{number}", value).properties.get("mp"):
             raise InvalidInput(f"{key} needs a mount path", field=key, remedy="add one such as mp=/data")
+    for key in (key for key in config if is_disk_key(key, kind)):
+        if entry := entry_id_of(volume := parse_disk(key, config[key]).volume):
+            remedy = f"recover it first: kvorum volume trash recover {entry}"
+            raise InvalidInput(f"{key}: {volume} is in the trash", field=key, remedy=remedy)
     obstacles = preflight(kind, config, await local_facts(context, kind, config))
     if errors := [one for one in obstacles if will_start or one.kind not in ("bridge", "path", "template")]:
         raise InvalidInput("; ".join(map(str, errors)), field=errors[0].key)

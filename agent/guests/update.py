@@ -1,7 +1,7 @@
 """Updates to a guest's settings. On a running guest, each change is applied live or left pending."""
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from agent.background import irreversibly
 from agent.hypervisors.driver import RunState
@@ -32,6 +32,7 @@ from .unused import own_disks, track_unused
 from .vm_start import SUSPENDED, without_saved_state
 from .volume_access import free_or_warn
 from .volume_allocation import VolumeSpec, disk_bytes, make_volumes, plan_volumes
+from .volume_writers import rivals
 
 # Default queue timeout. It is short because the caller waits synchronously.
 QUEUE_TIMEOUT_S = 15.0
@@ -146,6 +147,9 @@ async def check_update(
     check_config_size(plan.config, file.config)
     changed = {key: value for key, value in settings.items() if file.config.get(key) != value}
     plan.warnings.extend(await check_resources(context, file.kind, changed))
+    if disks := [key for key in changed if is_disk_key(key, file.kind)]:
+        others = await rivals(context, replace(file, text=plan.config.render()), disks)
+        plan.warnings.extend(f"{rival}, so only one of the two can run at a time" for rival in others)
     if "template" in plan.changes:
         await check_template_change(context, file, is_template=options.is_enabled(settings, "template"))
     for volid in plan.freed:

@@ -25,6 +25,7 @@ from agent.guests.disk_operations import grow_for_mirror
 from agent.guests.inventory import GuestFile, GuestKind, guest_path
 from agent.guests.migration_lock import arrived, is_arrived, pending, released, require_marks
 from agent.guests.power import check_lease, start_now
+from agent.guests.volume_writers import require_sole_writer
 from agent.host.netfilter import Connection
 from agent.hypervisors.driver import RunState
 from agent.replication.migration import ReplicatedMove
@@ -229,6 +230,7 @@ async def move_live(
     settings: MigrationSettings,
     replica: ReplicatedMove | None = None,
 ) -> None:
+    await require_sole_writer(context.host, file)
     target = context.target(spec.target)
     offers, prepared, departure = await prepare_target(context, handle, file, plan, spec)
     departure = msgspec.structs.replace(departure, log_position=context.mover.log_position(file.vmid))

@@ -200,6 +200,9 @@ def _disk(slot: DiskSlot, value: str, volume: Volume | None, *, has_io_uring: bo
         if disk.get("type") != "file":
             raise Unsupported(f"{slot.key}: snapshot=1 needs a disk on file storage", remedy="move the disk")
         disk.append(element("transient"))
+    elif volume is not None and volume.format == "raw" and parse_bool(options.get("shared", "0"), field=slot.key):
+        # QEMU's image lock would keep out the other guests.
+        disk.append(element("shareable"))
     if "wwn" in options:
         if slot.bus == "virtio" or not re.fullmatch(r"0x[0-9a-fA-F]{16}", options["wwn"]):
             raise ConfigError(f"{slot.key}: wwn needs 0x and 16 hex digits, on a bus other than virtio", field=slot.key)

@@ -80,6 +80,12 @@ class KvmSnapshots(LiveDomains):
 def with_current_sources(saved_xml: str, current_xml: str) -> str:
     """Return a saved domain with the host resources of the current config, since volumes may have moved."""
     saved, current = etree.fromstring(saved_xml), etree.fromstring(current_xml)
+    if saved.findtext("name") != current.findtext("name"):
+        # libvirt would run it under the saved name, which is another guest's.
+        raise Refused(
+            f"the state was saved by {saved.findtext('name')}, and cannot be loaded under another guest ID",
+            remedy="delete the 'vmstate' setting to discard the state",
+        )
     for disk in saved.findall("devices/disk"):
         now = find_disk(current, disk.find("target").get("dev"))
         if now is None:

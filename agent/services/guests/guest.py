@@ -97,7 +97,10 @@ class GuestService(GuestRpcService, guest_pb2_grpc.GuestServiceServicer):
                 if error.reason != "UNREACHABLE":
                     raise
                 return pb.GetGuestResponse(guest=await self._message(file, None))
-        return pb.GetGuestResponse(guest=await self._message(file, await self._observe(file)))
+        is_opening = file.vmid in self._host.opening_volumes
+        return pb.GetGuestResponse(
+            guest=await self._message(file, await self._observe(file)), opening_volumes=is_opening
+        )
 
     async def ListGuests(self, request: pb.ListGuestsRequest, context: Any) -> pb.ListGuestsResponse:
         wanted = parse_node_resource(request.node) if request.node else None
