@@ -90,6 +90,7 @@ nav:
       - reference/python.md
       - glossary.md
       - Upgrade notes:
+          - upgrading/0.4.0.md
           - upgrading/0.3.0.md
           - upgrading/0.2.0.md
           - upgrading/mixed-versions.md

@@ -223,7 +223,7 @@ def _links(facts: Facts) -> Iterator[Check]:
         down = [one.name for one in view.members if one.is_connected and states.get((number, one.name)) is False]
         absent = [member.name for member in view.members if member.link(number) is None]
         if down:
-            fix = f"check that link's cables, switch and addresses, and allow TCP port {RAFT_PORT} on it"
+            fix = f"check that link's cables, switch, addresses and MTU, and allow TCP ports {RAFT_PORT} and {AGENT_PORT} on it"
             yield Check(f"link{number}", "warning", f"down to {', '.join(down)}", fix)
         elif absent:
             fix = f"run 'kvorum cluster link set {number} {' '.join(f'{name}=IP' for name in absent)}'"

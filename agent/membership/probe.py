@@ -11,8 +11,6 @@ import termios
 from enum import StrEnum
 
 TIMEOUT_S = 3.0
-# More than a jumbo frame, so that the first segment is as large as the two hosts allow.
-_PAYLOAD = bytes(10_000)
 _POLL_S = 0.02
 
 
@@ -30,7 +28,8 @@ async def probe(source: str, address: str, port: int, *, timeout_s: float = TIME
             sock.setblocking(False)
             sock.bind((source, 0))
             await asyncio.wait_for(loop.sock_connect(sock, (address, port)), timeout_s)
-            await loop.sock_sendall(sock, _PAYLOAD)
+            # Exactly one segment, because virtual switches pass a batch of them whatever their MTU is.
+            await loop.sock_sendall(sock, bytes(sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG)))
             deadline = loop.time() + timeout_s
             while not _has_arrived(sock):
                 if loop.time() > deadline:

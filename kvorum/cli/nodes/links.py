@@ -83,7 +83,8 @@ def list_links(session: Session, output: str) -> None:
 def set_link(session: Session, number: int, addresses: tuple[str, ...], priority: int | None) -> None:
     """Add a link, or change its addresses or priority.
 
-    Each address must already be configured on its host. Nodes that are not named keep theirs.
+    Each address must already be configured on its host. Nodes that are not named keep theirs. A change that
+    would break a working link is refused.
 
     \b
     Examples:

@@ -142,7 +142,8 @@ def rename(session: Session, old: str, new: str) -> None:
 def set_address(session: Session, name: str, address: str) -> None:
     """Change a node's cluster IP address.
 
-    ADDRESS must already be configured on the host.
+    ADDRESS must already be configured on the host, and the other nodes must reach it. The change is rolled back if
+    the node loses its quorum.
 
     \b
     Example:

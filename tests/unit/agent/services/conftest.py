@@ -366,7 +366,9 @@ class FakeWorld:
 
 
 @pytest_asyncio.fixture
-async def world(tmp_path: Path) -> AsyncIterator[FakeWorld]:
+async def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[FakeWorld]:
+    # This machine's guests, such as those of a lab, do not belong to these nodes.
+    monkeypatch.setattr("ha.keeper.processes.running_guests", list)
     made = FakeWorld(tmp_path)
     try:
         yield made

@@ -162,6 +162,15 @@ def test_export_writes_the_tree_with_its_modes_and_times(tmp_path: Path) -> None
     assert isinstance(again.exception, Refused), "the target must not be overwritten"
 
 
+def test_export_reads_an_archive_while_the_daemon_runs(tmp_path: Path) -> None:
+    state_dir = stored(tmp_path / "a")
+    with database.lock_data(state_dir) as data:
+        assert isinstance(run(export_tree, "--state-dir", data, tmp_path / "out").exception, Refused)
+        archive = data.rename(state_dir / "clusterfs-retired-1")
+        assert run(export_tree, "--state-dir", archive, tmp_path / "out").exit_code == 0
+    assert (tmp_path / "out" / "storage.cfg").read_bytes() == b"dir: local\n"
+
+
 def test_export_writes_tar_archive(tmp_path: Path) -> None:
     result = run(export_tree, "--state-dir", stored(tmp_path / "a"), "-")
     with tarfile.open(fileobj=io.BytesIO(result.stdout_bytes)) as archive:

@@ -1,13 +1,24 @@
 """Voter selection, and how the leader completes interrupted joins and removals."""
 
+import random
+from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
 import pytest
 
 from clusterfs.raft import Address, Role, Status
-from clusterfs.replica.voter_plan import MAX_VOTERS, AddLearner, Promote, RemoveNode, UpdateAddress, next_step
-from clusterfs.replica.voter_reconciler import GRACE_PERIOD_S, VoterReconciler
+from clusterfs.replica.voter_plan import (
+    MAX_VOTERS,
+    AddLearner,
+    Conditions,
+    Demote,
+    Promote,
+    RemoveNode,
+    UpdateAddress,
+    next_step,
+)
+from clusterfs.replica.voter_reconciler import DEAD_AFTER_S, GRACE_PERIOD_S, VoterReconciler
 from clusterfs.state.apply import State
 from clusterfs.state.membership import Member
 
@@ -78,6 +89,45 @@ def test_promotion_precedes_removal_of_needed_voter() -> None:
     )
 
 
+def settle(known, voters, dead=frozenset(), domains=None):
+    """Run the plan to its end, checking that no step costs a live vote that the majority needs."""
+    voters, conditions = set(voters), Conditions(min(set(voters) - dead), dead, dead, domains or {})
+    for _ in range(40):
+        step = next_step(known, hosts(len(known)), voters, known.keys() - voters - dead, conditions)
+        if step is None:
+            return voters
+        voters = voters - {step.uid} if isinstance(step, Demote) else voters | {step.uid}
+        assert 2 * len(voters - dead) > len(voters) <= MAX_VOTERS + 1
+    raise AssertionError("the votes keep moving")
+
+
+def test_late_witness_gets_a_vote_and_two_rooms_share_the_rest() -> None:
+    rooms = {f"u{n}": "a" if n <= 4 else "b" for n in range(1, 9)}
+    voters = settle(members(9, witness="u9"), list(members(7)), domains=rooms)
+    assert Counter(rooms.get(uid, "witness") for uid in voters) == {"a": 3, "b": 3, "witness": 1}
+
+
+def test_twelve_nodes_survive_eight_failures_in_turn() -> None:
+    voters = set(members(7))
+    for count in range(1, 9):
+        voters = settle(members(12), voters, frozenset(members(count)))
+    assert len(voters) == 7
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_votes_settle_on_live_nodes(seed: int) -> None:
+    rng = random.Random(seed)
+    known = {
+        uid: Member(uid, one.name, one.address, one.number, rng.random() < 0.2)
+        for uid, one in members(rng.randint(3, 14)).items()
+    }
+    before = rng.sample(sorted(known), rng.randint(3, min(8, len(known))))
+    dead = frozenset(before[: rng.randint(0, (len(before) - 1) // 2)])
+    voters = settle(known, before, dead, {uid: rng.choice(["a", "b", "c", ""]) for uid in known})
+    assert len(voters) % 2 == 1
+    assert not voters & dead or known.keys() - dead <= voters
+
+
 @dataclass
 class Told:
     """Fake replica that records calls."""
@@ -145,3 +195,19 @@ def test_witness_reconciles_while_it_still_leads() -> None:
     """Otherwise promotion would be blocked while the other voter's disk is full."""
     witness = Leader("u1")
     assert witness.round(members(3, witness="u1"), ready_learners=("u3",)) == [("hand over", ""), ("add", "u3")]
+
+
+def test_vote_leaves_a_node_only_when_it_has_been_offline_for_long() -> None:
+    leader = Leader()
+    addresses = {uid: Address(host, 1) for uid, host in hosts(4).items()}
+    voters = {"u1": True, "u2": False, "u3": True}
+
+    def after(wait_s: float, ready: tuple[str, ...]) -> list[tuple[str, str]]:
+        leader.now += wait_s
+        return leader.round(members(4), addresses=addresses, members=dict(voters), ready_learners=ready)
+
+    assert after(0, ("u4",)) == after(DEAD_AFTER_S - 1, ("u4",)) == after(1, ("u4",)) == []
+    assert after(GRACE_PERIOD_S + 1, ("u4",)) == [("add", "u4")]
+    voters["u4"] = True
+    assert after(0, ()) == []
+    assert after(GRACE_PERIOD_S + 1, ()) == [("demote", "u2")]

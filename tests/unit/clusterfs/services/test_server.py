@@ -164,6 +164,15 @@ async def test_a_member_that_cannot_start_says_why_and_is_worth_retrying(node: N
     assert not (await node.client.status()).failure
 
 
+async def test_data_of_a_node_that_left_while_the_daemon_was_down_is_archived(node: Node) -> None:
+    await node.activate()
+    await asyncio.to_thread(node.daemon.stop)
+    node.places.identity.unlink()
+    await asyncio.to_thread(node.daemon.resume)
+    assert len(list(node.places.state.glob("clusterfs-retired-*"))) == 1
+    await node.activate()
+
+
 async def test_failed_activation_leaves_no_state(node: Node) -> None:
     with pytest.raises(errors.NotFound):
         await node.client.activate([ME], "no identity yet")

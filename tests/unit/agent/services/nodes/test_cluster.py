@@ -236,6 +236,30 @@ async def test_join_timeout_adds_no_member_and_frees_name(
     await join(world, first, other, await token_of(first))
 
 
+async def test_join_fails_if_the_member_cannot_reach_the_new_agent(world: Any, raises: Any, monkeypatch: Any) -> None:
+    first, other = await found(world), await world.node()
+    with monkeypatch.context() as patched, raises(errors.Unreachable, f"this node at {other.target}"):
+        patched.setattr(membership_join, "CONFIRM_TIMEOUT_S", 0.5)
+        patched.setattr(first.agent.core.peers, "_port", world.http_port)
+        await join(world, first, other, await token_of(first))
+    assert other.is_untouched()
+    assert [member.name for member in first.store.members.values()] == ["n1"]
+    await eventually(lambda: not any(path.startswith("priv/admissions") for path in first.store.entries))
+
+
+async def test_running_guests_need_force_to_join_or_leave(world: Any, raises: Any, monkeypatch: Any) -> None:
+    first, other = await found(world), await world.node()
+    token = await token_of(first)
+    monkeypatch.setattr("ha.keeper.processes.running_guests", lambda: ["ct:100"])
+    with raises(errors.Refused, "ct:100"):
+        await join(world, first, other, token)
+    await join(world, first, other, token, force=True)
+    with raises(errors.Refused, "ct:100"):
+        await other.cluster.LeaveCluster(pb.LeaveClusterRequest())
+    left = await other.cluster.LeaveCluster(pb.LeaveClusterRequest(force=True))
+    assert (left.archive_path, left.running_guests) == ("/archive", ["ct:100"])
+
+
 async def test_shared_token_admits_only_one_node(world: Any) -> None:
     first = await found(world)
     others = [await world.node(), await world.node()]
