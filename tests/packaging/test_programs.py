@@ -45,6 +45,7 @@ PROGRAMS = {
     "lzop": "lzop",
     "mail-transport-agent": "sendmail",
     "mount": "losetup mount umount",
+    "nbdkit": "nbdkit",
     "nfs-common": "showmount",
     "nftables": "nft",
     "open-iscsi": "iscsiadm",
