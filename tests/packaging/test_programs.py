@@ -71,8 +71,8 @@ PROGRAMS = {
 }
 # These packages get the program from one that they depend on, or are virtual.
 INDIRECT = {"libvirt-daemon-system", "mail-transport-agent", "python3-apt", "qemu-system-x86", "systemd-sysv"}
-# A word that only looks like a command, programs inside guests, and dhcpcd, which is only stopped where it runs.
-NOT_NEEDED = {"backup", "cmd.exe", "dhcpcd", "init"}
+# A word that only looks like a command, programs inside guests, our own, and dhcpcd, which is only stopped where it runs.
+NOT_NEEDED = {"backup", "cmd.exe", "dhcpcd", "init", "kvorum"}
 
 RUNNERS = {"run", "run_long", "run_blocking", "run_piped", "Stage", "Popen", "create_subprocess_exec", "which", "lvm"}
 NAME = re.compile(r"(/[\w/]+/)?[a-z][\w.+-]*")
