@@ -14,6 +14,7 @@ import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 
+from agent.guests import former_guests
 from agent.store import edit as store_edit
 from agent.store.connection import LocalClusterfs
 from clusterfs import cluster_time
@@ -50,6 +51,7 @@ FILES = frozenset(
         ENDED_SESSIONS,
         TFA_CFG,
         sdn.RUNNING,
+        former_guests.PATH,
     }
 )
 
@@ -224,7 +226,9 @@ def read(contents: Mapping[str, bytes]) -> AccessSnapshot:
     acl_index = build_acl_index(with_denials(_disable_orphaned_users(config, realms)))
     return AccessSnapshot(
         config=config,
-        acl_index=replace(acl_index, zones=_zones(contents[sdn.RUNNING])),
+        acl_index=replace(
+            acl_index, zones=_zones(contents[sdn.RUNNING]), former=former_guests.parse(contents[former_guests.PATH])
+        ),
         hashes=secret_files.parse_shadow(contents[SHADOW_CFG]),
         tokens=secret_files.parse_tokens(contents[TOKEN_CFG]),
         ring=ring,

@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 
 from agent.guests.context import OperationContext
+from agent.guests.identity import of_last_holder
 from agent.storage.driver import VolumeInfo
 from agent.storage.drivers.restic import ResticStorage
 from agent.tasks import TaskHandle
@@ -64,7 +65,12 @@ def _mark_group(group: Sequence[tuple[VolumeInfo, datetime]], rules: Mapping[str
 async def plan(context: OperationContext, storage: str, retention: str, wanted: Selector) -> dict[Volid, str]:
     storages = await context.storages()
     rules = parse_retention(retention or storages.driver(storage).section.get("prune-backups", ""))
-    return mark(await verifications.list_backups(context, storages, storage), rules, wanted)
+    is_of_last_holder = await of_last_holder(context)
+    return mark(
+        await verifications.list_backups(context, storages, storage),
+        rules,
+        lambda name: wanted(name) and is_of_last_holder(name),
+    )
 
 
 async def remove(context: OperationContext, handle: TaskHandle, storage: str, marks: Mapping[Volid, str]) -> None:

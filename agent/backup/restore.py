@@ -14,6 +14,7 @@ from agent.guests.datacenter import load_defaults
 from agent.guests.defaults import assign_mac_addresses, with_new_identity
 from agent.guests.delete import check_deletable
 from agent.guests.disk_config import is_owned
+from agent.guests.identity import continue_from_backup
 from agent.guests.inventory import GuestFile, GuestKind
 from agent.guests.power import start_now
 from agent.guests.rate_limits import copy_limit
@@ -131,6 +132,7 @@ async def restore_guest(
         await scratch.aclose()
         if new:
             await new.complete(handle, config)
+            await continue_from_backup(context, spec.vmid, spec.archive)
         elif old:
             await _replace(context, handle, old, config, plan, stored=await context.own(spec.vmid) if late else old)
         if is_enabled(config, "template"):

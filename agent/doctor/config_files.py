@@ -9,6 +9,7 @@ from agent.access.authn import secret_files
 from agent.access.authn.tfa import TFA_CFG, FactorFile
 from agent.access.realms import config as realms
 from agent.firewall import compiler as firewall
+from agent.guests import former_guests
 from agent.imports import image_index
 from agent.notifications import config as notifications
 from agent.references.index import DanglingReferences
@@ -84,6 +85,7 @@ CHECKERS: Mapping[str, Checker] = {
     vzdump_conf.VZDUMP_CONF: vzdump_conf.check,
     "nodes/*/lxc/[1-9]*.conf": options.check_file,
     "nodes/*/qemu-server/[1-9]*.conf": options.check_file,
+    former_guests.PATH: former_guests.check_file,
     "priv/notifications.cfg": _secret_sections,
     secret_files.SHADOW_CFG: secret_files.check_file,
     secret_files.TOKEN_CFG: secret_files.check_file,

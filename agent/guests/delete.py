@@ -14,6 +14,7 @@ from kvorum.ids import Vmid, Volid
 
 from .context import OperationContext
 from .disk_config import is_owned, owned_volumes
+from .identity import record_deletion
 from .inventory import GuestFile
 from .templates import require_no_clones
 from .trash import deleted_guest
@@ -49,6 +50,7 @@ async def delete_guest(
         if purge:
             await change(context.store, removed(file.sid, missing_ok=True), reason=f"delete guest {vmid}")
         await _free_volumes(context, handle, file, unreferenced=unreferenced, to_trash=to_trash)
+        await record_deletion(context, handle, file)
         for hook in hooks:
             await hook(context, handle, file)
         # Delete the config last, so that after a crash the guest is still listed and deletion can be retried.

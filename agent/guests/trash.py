@@ -8,11 +8,12 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 
+from agent.hypervisors.kvm.domain_disks import STATE_VOLUME
 from agent.storage.naming import owner_of_name, without_base
 from agent.storage.trash import Trash, for_guest
 from agent.storage.trash_records import DAY_S, DeletedGuest, Item, TrashedVolume, TrashEntry, items_on
 from agent.store.edit import load
-from agent.tasks import TaskHandle, UndoStep
+from agent.tasks import TaskHandle, UndoStep, notice
 from agent.tasks.queue import TASK_QUEUE_TIMEOUT_S
 from clusterfs import cluster_time
 from kvorum.config import GuestConfig
@@ -23,8 +24,11 @@ from kvorum.ids import Vmid, Volid
 from .context import OperationContext
 from .disk_config import is_disk_key, is_owned, parse_disk
 from .disk_move import with_unused
+from .identity import continue_as, load_former, owner_of_entry
 from .inventory import GuestFile, GuestKind
 from .reservation import Reservation
+from .vm_start import SUSPENDED
+from .volume_access import free_if_unreferenced
 
 log = logging.getLogger(__name__)
 
@@ -73,16 +77,34 @@ def _is_partly_deleted(entry: TrashEntry, guest: GuestFile) -> bool:
     return entry.guest is not None and (guest.vmid, guest.generation) == (entry.vmid, entry.guest.generation)
 
 
-async def recover(context: OperationContext, handle: TaskHandle, id_: str, vmid: Vmid) -> None:
-    """Recreate a deleted guest as `vmid`, or give a deleted volume to that guest as an unused disk."""
+async def default_vmid(context: OperationContext, entry: TrashEntry) -> Vmid:
+    """Return the guest ID that an entry had. Raises Refused if that would give a volume to another guest."""
+    owner = None if entry.guest else owner_of_entry(await load_former(context.store), entry)
+    if owner and await find_guest(context, entry.vmid):
+        raise Refused(
+            f"trash entry {entry.id} is from an earlier guest {entry.vmid} ({owner.name or 'no name'}, pool "
+            f"{owner.pool or 'none'}), not from the present one",
+            remedy="name the guest that is to get the volume with --vmid",
+        )
+    return entry.vmid
+
+
+async def recover(
+    context: OperationContext, handle: TaskHandle, id_: str, vmid: Vmid, in_pool: Reservation | None = None
+) -> None:
+    """Recreate a deleted guest as `vmid`, or give a deleted volume to that guest as an unused disk.
+
+    `in_pool` is a reservation of that ID which adds the guest to a pool.
+    """
     async with context.queue.queue_slot(vmid, "recover from the trash", timeout_s=TASK_QUEUE_TIMEOUT_S):
         trash = await trash_of(context)
         entry = await trash.claim(id_)
         handle.undo(partial(trash.release, id_), UndoStep(kind=RELEASE_ENTRY, arguments={"id": id_}))
         volumes = await check_recovery(context, entry, vmid)
         guest = await context.own_unlocked(vmid, handle) if await find_guest(context, vmid) else None
-        reservation = Reservation(context, vmid, GuestKind(entry.guest.kind)) if entry.guest and not guest else None
-        if reservation:
+        reservation = None
+        if entry.guest and not guest:
+            reservation = in_pool or Reservation(context, vmid, GuestKind(entry.guest.kind))
             await reservation.write(handle, GuestConfig())
         for volume in entry.recoverable if guest and _is_partly_deleted(entry, guest) else ():
             if volume not in volumes:
@@ -91,6 +113,10 @@ async def recover(context: OperationContext, handle: TaskHandle, id_: str, vmid:
             one.volid: await trash.take_out(one, vmid, partial(_undo_by_putting_back, context, handle, one))
             for one in volumes
         }
+        # Saved memory contains the guest's ID.
+        unusable = [
+            renamed.pop(old) for old in [*renamed] if entry.guest and vmid != entry.vmid and STATE_VOLUME.search(old)
+        ]
         if reservation and entry.guest:
             await _recreate(context, handle, reservation, entry.guest, renamed, old_vmid=entry.vmid)
         elif guest:
@@ -100,6 +126,15 @@ async def recover(context: OperationContext, handle: TaskHandle, id_: str, vmid:
             handle.log(f"there is no guest {vmid}, so no config lists the volume")
         handle.commit()
         await trash.records.change(id_, lambda entry: entry.without(*entry.recoverable).released())
+        for volid in unusable:
+            await free_if_unreferenced(context, volid)
+        if entry.guest and (owner := owner_of_entry(await load_former(context.store), entry)):
+            await continue_as(context, vmid, owner)
+            if owner.pool and reservation and not in_pool:
+                notice(
+                    f"the guest was in pool {owner.pool}; to return it, run 'kvorum pool add {owner.pool} {vmid}'",
+                    handle,
+                )
 
 
 def _undo_by_putting_back(context: OperationContext, handle: TaskHandle, volume: TrashedVolume, volid: Volid) -> None:
@@ -118,7 +153,9 @@ async def _recreate(
 ) -> None:
     config, lost = recovered_config(guest, renamed, old_vmid, reservation.vmid)
     for line in lost:
-        handle.warn(f"{line} is left out: it is not in the trash")
+        is_memory = line.startswith("vmstate:") and reservation.vmid != old_vmid
+        cause = "saved memory cannot be loaded under another guest ID" if is_memory else "it is not in the trash"
+        handle.warn(f"{line} is left out: {cause}")
     if guest.firewall:
         arguments = {"vmid": str(reservation.vmid)}
         handle.undo(partial(remove_rules, context, arguments), UndoStep(kind=REMOVE_RULES, arguments=arguments))
@@ -139,6 +176,8 @@ def recovered_config(
         key, _, value = (part.strip() for part in line.text.partition(":"))
         is_disk = is_disk_key(key, GuestKind(guest.kind))
         old = Volid(parse_disk(key, value).volume if is_disk else value if key == "vmstate" else "")
+        if vmid != old_vmid and (key in ("runningmachine", "runningcpu") or (key, value) == ("lock", SUSPENDED)):
+            continue
         if new := names.get(without_base(old)):
             lines.append(line.raw.replace(old, new, 1))
         elif is_owned(old, old_vmid) and "-cloudinit" in old:

@@ -22,9 +22,9 @@ class TrashApi:
         request = pb.ListTrashEntriesRequest(storage=storage, vmid=vmid)
         return list(self._call(self._stub.ListTrashEntries, request).entries)
 
-    def recover(self, entry: str, *, vmid: int = 0, node: str = "", idempotency_key: str = "") -> str:
+    def recover(self, entry: str, *, vmid: int = 0, node: str = "", pool: str = "", idempotency_key: str = "") -> str:
         """Recreate a deleted guest, or give a deleted volume to a guest as an unused disk. Return the task's UPID."""
-        request = pb.RecoverTrashEntryRequest(id=entry, vmid=vmid, node=node and node_resource(node))
+        request = pb.RecoverTrashEntryRequest(id=entry, vmid=vmid, node=node and node_resource(node), pool=pool)
         return self._call(self._stub.RecoverTrashEntry, request, idempotency_key=idempotency_key).task
 
     def purge(self, entry: str, *, idempotency_key: str = "") -> str:

@@ -11,6 +11,7 @@ privileges.
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 
+from agent.guests.former_guests import FormerGuests
 from kvorum.config.user_cfg import Pool, Token, User, UserConfig, normal_path
 from kvorum.errors import InvalidInput
 from kvorum.privileges import BUILT_IN_ROLES, NO_ACCESS, PRIVILEGES, ROOT_USER
@@ -38,6 +39,8 @@ class AclIndex:
     pools_of: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     # The zone of each applied vnet, or None if the SDN configuration is unreadable.
     zones: Mapping[str, str] | None = field(default_factory=dict)
+    # Deleted guests, whose backups stay with their pools.
+    former: FormerGuests = field(default_factory=dict)
     # Bounded cache of privileges by subject and path. It needs no invalidation because the index is immutable.
     held: dict[tuple[str, str], frozenset[str]] = field(default_factory=dict, repr=False, compare=False)
 

@@ -6,15 +6,17 @@ name raises InvalidInput.
 
 import re
 from collections.abc import Iterator
+from types import SimpleNamespace
 from typing import Any
 
+from agent.guests.former_guests import owner_of_backup
 from agent.storage.naming import owner_of_name
-from kvorum.backup_names import CONFIG_PREFIX
+from kvorum.backup_names import CONFIG_PREFIX, BackupName, parse_backup_name
 from kvorum.ids import parse_node_resource, parse_storage_id, parse_vmid, parse_volid
 
 from .guest_options import HOST_ACCESS, SHARED_CONTENT, needs_of_volume
 from .permissions import AclIndex
-from .requirements import Requirement, acl_template, all_of, any_of, perm
+from .requirements import PerRequest, Principal, Requirement, acl_template, all_of, any_of, missing_permission, perm
 
 _BACKUP = re.compile(r"backup/(?:vzdump-(?:qemu|lxc)-|vm/|ct/)([1-9][0-9]{2,8})[-/].*")
 
@@ -26,13 +28,15 @@ def node(request: Any) -> str:
     return f"/nodes/{parse_node_resource(named)}" if named else "/nodes"
 
 
-def needs_to_view(request: Any, _acl_index: AclIndex) -> Iterator[Requirement]:
+def needs_to_view(request: Any, acl_index: AclIndex) -> Iterator[Requirement]:
     """Yield the permissions required to see a volume's metadata."""
     path, name = _volume(request)
-    yield _needs_to_manage(path, name) if name.startswith("backup/") else needs_of_volume(None, request.volid)
+    yield (
+        _needs_to_manage(path, name, acl_index) if name.startswith("backup/") else needs_of_volume(None, request.volid)
+    )
 
 
-def read(request: Any, _acl_index: AclIndex) -> Iterator[Requirement]:
+def read(request: Any, acl_index: AclIndex) -> Iterator[Requirement]:
     """Yield the permissions required to read a volume's content. Reading a guest disk is treated like a backup."""
     path, name = _volume(request)
     if name.lower().startswith(CONFIG_PREFIX):  # it holds the cluster's secrets
@@ -40,13 +44,17 @@ def read(request: Any, _acl_index: AclIndex) -> Iterator[Requirement]:
     if name.startswith(SHARED_CONTENT):
         yield needs_of_volume(None, request.volid)
     elif owner := owner_of_name(name):
-        yield _needs_of_owned(path, "Datastore.AllocateSpace", owner, "VM.Backup")
+        yield _needs_of_owned(path, [f"/vms/{owner}"])
     else:
-        yield _needs_to_manage(path, name)
+        yield _needs_to_manage(path, name, acl_index)
 
 
-def needs_to_remove(request: Any, _acl_index: AclIndex) -> Iterator[Requirement]:
-    yield _needs_to_manage(*_volume(request))
+def needs_to_remove(request: Any, acl_index: AclIndex) -> Iterator[Requirement]:
+    yield _needs_to_manage(*_volume(request), acl_index)
+
+
+def may_remove(principal: Principal, volid: str) -> bool:
+    return not missing_permission(PerRequest(needs_to_remove), SimpleNamespace(volid=volid), principal)
 
 
 def needs_to_upload(request: Any, _acl_index: AclIndex) -> Iterator[Requirement]:
@@ -68,11 +76,25 @@ def _volume(request: Any) -> tuple[str, str]:
     return f"/storage/{storage}", name
 
 
-def _needs_of_owned(path: str, on_storage: str, owner: int, on_guest: str) -> Requirement:
-    return any_of(perm(path, "Datastore.Allocate"), all_of(perm(path, on_storage), perm(f"/vms/{owner}", on_guest)))
+def owners_of_backup(name: str, acl_index: AclIndex) -> list[str]:
+    """Return the ACL paths of which any one gives access to a backup: its guest's, or after a deletion its pool's."""
+    if not (match := _BACKUP.fullmatch(name)):
+        return []
+    vmid = parse_vmid(match[1])
+    parsed = parse_backup_name(name)
+    former = owner_of_backup(acl_index.former, BackupName("", "", vmid, time=parsed.time if parsed else None))
+    if former is None:
+        return [f"/vms/{vmid}"]
+    return [f"/pool/{former.pool}", "/vms"] if former.pool else ["/vms"]
 
 
-def _needs_to_manage(path: str, name: str) -> Requirement:
-    if match := _BACKUP.fullmatch(name):
-        return _needs_of_owned(path, "Datastore.AllocateSpace", parse_vmid(match[1]), "VM.Backup")
+def _needs_of_owned(path: str, owners: list[str]) -> Requirement:
+    needs = [perm(one, "VM.Backup") for one in owners]
+    on_guest = needs[0] if len(needs) == 1 else any_of(*needs)
+    return any_of(perm(path, "Datastore.Allocate"), all_of(perm(path, "Datastore.AllocateSpace"), on_guest))
+
+
+def _needs_to_manage(path: str, name: str, acl_index: AclIndex) -> Requirement:
+    if owners := owners_of_backup(name, acl_index):
+        return _needs_of_owned(path, owners)
     return perm(path, "Datastore.Allocate")

@@ -14,7 +14,9 @@ from agent.access.authz.requirements import Principal, denial, missing_permissio
 from agent.access.caller import current_caller
 from agent.context import AgentContext
 from agent.datacenter import batch
+from agent.guests import former_guests
 from agent.guests.context import OperationContext
+from agent.guests.former_guests import without_deleted_pools
 from agent.guests.quotas.pools import Pools, loosened_quotas, parse_pools
 from agent.guests.quotas.store import RELEASE_QUOTA, Quotas
 from agent.guests.quotas.usage import UNBOUNDED
@@ -115,7 +117,8 @@ async def change_config(
     principal = await access.principal(current_caller())
 
     def authorized(before: Mapping[str, bytes]) -> Mapping[str, bytes]:
-        after = edit(before)
+        after = dict(edit({path: before[path] for path in paths}))
+        after[former_guests.PATH] = without_deleted_pools(before[former_guests.PATH], before[USER_CFG], after[USER_CFG])
         if before[QUOTAS_CFG] or after[QUOTAS_CFG]:
             old, new = (parse_pools(files[USER_CFG], files[QUOTAS_CFG]) for files in (before, after))
             for pool in sorted(loosened_quotas(old, new)):
@@ -123,7 +126,7 @@ async def change_config(
         return after
 
     store = replace(quotas, is_dry_run=is_dry_run)
-    return await transaction.change(store, paths, authorized, reason=reason)
+    return await transaction.change(store, (*paths, former_guests.PATH), authorized, reason=reason)
 
 
 def _require_quota_right(principal: Principal, pool: str) -> None:

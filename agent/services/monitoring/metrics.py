@@ -8,11 +8,14 @@ import os
 import time
 from collections import Counter
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any
 
 from agent.access.authz.authorizer import current_authorizer
 from agent.access.authz.health import visibility
 from agent.context import AgentContext
+from agent.guests.former_guests import present_since
+from agent.guests.identity import load_former
 from agent.health import exposition as health_exposition
 from agent.health.monitor import HealthMonitor
 from agent.membership.view import view_of
@@ -106,6 +109,8 @@ class MetricsService(metrics_pb2_grpc.MetricsServiceServicer):
     async def GetGuestGraph(self, request: pb.GetGuestGraphRequest, context: Any) -> pb.GetGuestGraphResponse:
         vmid = parse_guest_resource(request.name)
         graph = await self._graph(Subject.guest, str(vmid), request.timeframe)
+        since_s = present_since(await load_former(self._context.store), vmid)
+        graph = replace(graph, points={time_s: point for time_s, point in graph.points.items() if time_s > since_s})
         found = to_message(graph, is_maximum=request.maximum)
         if request.here:
             return pb.GetGuestGraphResponse(graph=found)

@@ -15,6 +15,7 @@ from agent.access.authz.authorizer import Authorizer, current_authorizer
 from agent.access.authz.guest_changes import needs_of_update
 from agent.access.authz.guest_options import Target
 from agent.access.authz.requirements import perm
+from agent.access.authz.volumes import may_remove
 from agent.backup import archives, cluster_config, dump, live_restore, prune, rebuild, repository, restore, restore_test
 from agent.backup.copies import copy_backups, require_repositories
 from agent.backup.defaults import load_defaults
@@ -276,7 +277,10 @@ class BackupService(backup_pb2_grpc.BackupServiceServicer):
     @idempotent
     @_on_node
     async def PruneBackups(self, request: pb.PruneBackupsRequest, context: Any) -> pb.PruneBackupsResponse:
-        work = partial(prune.remove, self._host, storage=request.storage, marks=await self._marks(request))
+        # The rule has checked the guest ID, which does not cover a deleted guest's backups.
+        principal = await current_authorizer().principal()
+        marks = {volid: mark for volid, mark in (await self._marks(request)).items() if may_remove(principal, volid)}
+        work = partial(prune.remove, self._host, storage=request.storage, marks=marks)
         return pb.PruneBackupsResponse(task=self._start("prunebackups", request.storage, work))
 
     @idempotent

@@ -3,7 +3,7 @@
 # ruff: noqa: N802 - the methods are named by the proto
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any
@@ -14,6 +14,8 @@ from agent.backup.archives import require_protectable
 from agent.backup.verifications import with_results
 from agent.context import AgentContext
 from agent.guests import volume_access
+from agent.guests.former_guests import owner_of_backup
+from agent.guests.identity import load_former
 from agent.services.forwarding import Forwarding
 from agent.services.guest_rpc import task_user
 from agent.services.guest_runtime import GuestRuntime
@@ -62,7 +64,22 @@ class VolumeService(volume_pb2_grpc.VolumeServiceServicer):
         found = await storages.list(request.storage, request.content or None)
         wanted = [one for one in found if not request.vmid or request.vmid == volume_message(one).vmid]
         wanted = await with_results(self._runtime.host, storages, wanted)
-        return pb.ListVolumesResponse(volumes=map(volume_message, sorted(wanted, key=lambda volume: volume.volid)))
+        messages = map(volume_message, sorted(wanted, key=lambda volume: volume.volid))
+        return pb.ListVolumesResponse(volumes=await self._with_deleted_guests(messages, request.vmid))
+
+    async def _with_deleted_guests(self, volumes: Iterable[pb.Volume], vmid: int) -> list[pb.Volume]:
+        """Mark the backups of deleted guests, or leave them out if the list is that of another guest with their ID."""
+        former = await load_former(self._runtime.host.store)
+        is_reused = vmid in former and any(one.vmid == vmid for one in await self._runtime.host.inventory.all())
+        kept = []
+        for volume in volumes:
+            if owner := owner_of_backup(former, parse_backup_name(volume.volid)):
+                volume.deleted_guest.guest_name = owner.name
+                volume.deleted_guest.pool = owner.pool
+                volume.deleted_guest.delete_time.FromSeconds(owner.deleted_s)
+            if not (owner and is_reused):
+                kept.append(volume)
+        return kept
 
     async def GetVolume(self, request: pb.GetVolumeRequest, context: Any) -> pb.GetVolumeResponse:
         if node := self._forwarding.elsewhere(request.node):

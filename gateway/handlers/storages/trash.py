@@ -2,9 +2,10 @@
 
 from gateway.handlers.shared_parameters import NODE_PATH, STORAGE, TASK, VMID
 from gateway.rpc_operation import rpc_operation
-from gateway.schema import integer, many, record, text
+from gateway.schema import flag, integer, many, record, text
 
 _ID = text("Trash entry", max_length=64)
+_POOL = text("Add the recreated guest to this pool", optional=True, max_length=128)
 _VOLUME = record(
     {
         "volid": text("The ID that the volume had"),
@@ -20,6 +21,8 @@ _ENTRY = record(
         "type": text("vm or ct for a guest with its config, or volume"),
         "vmid": integer(),
         "name": text("The guest's name").source("guest_name"),
+        "pool": text("The pool that the guest was in, if it has been deleted"),
+        "guest-deleted": flag("A guest that now has the volume's guest ID is another one").source("guest_deleted"),
         "node": text("The node on which it was deleted"),
         "deleted": integer("Unix time in seconds").source("delete_time.seconds"),
         "volumes": many(_VOLUME),
@@ -40,7 +43,7 @@ OPERATIONS = (
         "/cluster/trash/{id}/recover",
         "TrashService/RecoverTrashEntry",
         "Recreate a deleted guest, or give a deleted volume to a guest as an unused disk",
-        parameters={"id": _ID, "vmid": VMID.as_optional(), "node": NODE_PATH["node"].as_optional()},
+        parameters={"id": _ID, "vmid": VMID.as_optional(), "node": NODE_PATH["node"].as_optional(), "pool": _POOL},
         result=TASK,
     ),
     rpc_operation(

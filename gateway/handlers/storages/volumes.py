@@ -173,6 +173,9 @@ def _row(volume: pb.Volume) -> dict[str, Value]:
         row["protected"] = 1
     if volume.HasField("verification"):
         row["verification"] = {"state": volume.verification.state, "upid": volume.verification.upid}
+    if volume.HasField("deleted_guest"):
+        guest = volume.deleted_guest
+        row["deleted-guest"] = {"name": guest.guest_name, "pool": guest.pool, "deleted": guest.delete_time.seconds}
     return row
 
 
@@ -184,6 +187,7 @@ _VOLUME_FIELDS: dict[str, Schema] = {
     "used": integer("Bytes allocated on the storage"),
     "notes": text(optional=True),
     "protected": flag(optional=True),
+    "deleted-guest": record({"name": text(), "pool": text(), "deleted": integer("Unix time in seconds")}).as_optional(),
 }
 _INCOMING: dict[str, Schema] = {
     **_PATH,

@@ -143,10 +143,11 @@ def show_defaults(session: Session, storage: str, node: str, output: str) -> Non
 @backup.command("list")
 @click.argument("storage", default="local")
 @_vmid
+@click.option("--deleted", is_flag=True, help="List only the backups of deleted guests, with their former pools.")
 @node_option
 @output_option
 @click.pass_obj
-def list_backups(session: Session, storage: str, vmid: int, node: str, output: str) -> None:
+def list_backups(session: Session, storage: str, vmid: int, deleted: bool, node: str, output: str) -> None:
     """List the backups on STORAGE.
 
     \b
@@ -154,6 +155,14 @@ def list_backups(session: Session, storage: str, vmid: int, node: str, output: s
       kvorum backup list nas --vmid 100
     """
     found = session.client.volumes.list(storage, node=node, content="backup", vmid=vmid)
+    if deleted:
+        found = [one for one in found if one.HasField("deleted_guest")]
+        left = [
+            (one.volid, f"{one.size_bytes / 2**20:.1f}M", one.deleted_guest.guest_name, one.deleted_guest.pool)
+            for one in found
+        ]
+        show(found, output, "archive size guest pool", left)
+        return
     rows = [
         (
             one.volid,

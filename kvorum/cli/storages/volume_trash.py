@@ -42,6 +42,7 @@ def list_entries(session: Session, storage: str, vmid: int, output: str) -> None
             "entry": one.id,
             "type": one.type,
             "guest": f"{one.vmid} {one.guest_name}".strip(),
+            "pool": one.pool,
             "node": one.node,
             "deleted": _time(one.delete_time.seconds),
             "expires": _time(min(volume.expire_time.seconds for volume in one.volumes)),
@@ -51,24 +52,27 @@ def list_entries(session: Session, storage: str, vmid: int, output: str) -> None
     )
     # An entry also has its guest's ID, which `recover` and `purge` do not take.
     result = [{"id": one.id} for one in entries] if asked_format() == "name" else entries
-    print_result(output, result, rows=rows, columns=("entry", "type", "guest", "node", "deleted", "expires", "volumes"))
+    print_result(
+        output, result, rows=rows, columns=("entry", "type", "guest", "pool", "node", "deleted", "expires", "volumes")
+    )
 
 
 @trash.command()
 @click.argument("entry")
 @click.option("--vmid", type=click.IntRange(0, 999_999_999), default=0, help="Guest ID. Default: the one that it had.")
 @click.option("--node", default="", shell_complete=live_names.nodes, help="Another node, if all volumes are shared.")
+@click.option("--pool", default="", shell_complete=live_names.pools, help="Add the recreated guest to this pool.")
 @wait_option
 @output_option
 @click.pass_obj
-def recover(session: Session, entry: str, vmid: int, node: str, wait: bool, output: str) -> None:
+def recover(session: Session, entry: str, vmid: int, node: str, pool: str, wait: bool, output: str) -> None:
     """Recreate a deleted guest, or give a deleted volume to a guest as an unused disk.
 
     \b
     Example:
       kvorum volume trash recover 1f2e3d4c --vmid 120
     """
-    finish(session, session.client.trash.recover(entry, vmid=vmid, node=node), wait=wait, output=output)
+    finish(session, session.client.trash.recover(entry, vmid=vmid, node=node, pool=pool), wait=wait, output=output)
 
 
 @trash.command()

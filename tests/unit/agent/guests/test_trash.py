@@ -106,8 +106,9 @@ async def test_a_guest_whose_id_was_reused_comes_back_under_another(node):
         await node.run(trash.recover, id_, 100)
     await node.handle.roll_back()
     await node.run(delete_guest, 100, unreferenced=True)
-    await node.run(trash.recover, id_, 120)
-    assert node.store.text(PATH.replace("100", "120")) == text.replace("100", "120")
+    assert any("saved memory cannot be loaded" in line for line in await node.run(trash.recover, id_, 120))
+    assert node.store.text(PATH.replace("100", "120")) == text.replace("100", "120").partition("vmstate")[0]
+    assert not [name for name in node.files() if "state" in name]
     assert node.store.text("firewall/120.fw") == "[OPTIONS]\nenable: 1\n"
     await node.storages.rollback_snapshot(disk := DISK.replace("100", "120"), "s1", by=120)
     assert node.data(disk) == b"old"

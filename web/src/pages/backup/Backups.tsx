@@ -27,6 +27,11 @@ import { type Backup, backupPlaces, placeOf, useBackups } from "./sources";
 
 const isVm = ({ format }: Backup) => format.includes("vm");
 
+function guestOf({ vmid, volid, "deleted-guest": deleted }: Backup) {
+  if (!deleted) return vmid ?? volid.split("/").at(-1);
+  return `${vmid} ${deleted.name} (deleted${deleted.pool ? ` from pool ${deleted.pool}` : ""})`;
+}
+
 function actions(backup: Backup, vmid?: number): Action[] {
   const storage = backup.source;
   const [path, volume] = [storagePath(storage), backup.volid];
@@ -189,9 +194,7 @@ export function BackupTable({ places, vmid, toolbar }: BackupTableProps) {
         actions={(backup) => actions(backup, vmid)}
         columns={[
           { title: "Date", value: ({ ctime }) => dateTime(ctime) },
-          vmid
-            ? { title: "Storage", value: ({ source }) => placeOf(source) }
-            : { title: "Guest", value: (backup) => backup.vmid ?? backup.volid.split("/").at(-1) },
+          vmid ? { title: "Storage", value: ({ source }) => placeOf(source) } : { title: "Guest", value: guestOf },
           {
             title: "Notes",
             value: "notes",

@@ -1,7 +1,7 @@
 import { del, post, type Row, url, useApi } from "@/api";
 import { bytes, dateTime } from "@/lib/format";
 import { needs } from "@/state";
-import { confirmAction, nodeOptions, openForm, Table } from "@/ui";
+import { confirmAction, listOptions, nodeOptions, openForm, Table } from "@/ui";
 
 type Entry = Row<"/cluster/trash">;
 
@@ -10,16 +10,19 @@ const title = ({ type, vmid, name }: Entry) => `${KINDS[type] ?? type} ${vmid}${
 const expiry = ({ volumes }: Entry) => Math.min(...volumes.map(({ expires }) => expires));
 
 function recover(entry: Entry) {
+  const isGuest = entry.type !== "volume";
+  const isOrphan = Boolean(entry["guest-deleted"]);
   return openForm({
     title: `Recover: ${title(entry)}`,
     submitLabel: "Recover",
     intro:
       entry.type === "volume"
-        ? "The guest gets the volume as an unused disk."
-        : "The guest comes back stopped, without its permissions, pool, HA resource and replication jobs.",
-    initial: { vmid: entry.vmid },
+        ? `The guest gets the volume as an unused disk.${isOrphan ? " The guest that had it has been deleted." : ""}`
+        : "The guest comes back stopped, without its permissions, HA resource and replication jobs.",
+    initial: { vmid: isOrphan ? undefined : entry.vmid, pool: (isGuest && entry.pool) || undefined },
     fields: [
       { name: "vmid", label: "Guest ID", type: "number", required: true, min: 100 },
+      ...(isGuest ? [{ name: "pool", label: "Pool", options: listOptions("/pools", "poolid") }] : []),
       { name: "node", label: "Node", options: nodeOptions, advanced: true, hint: "Only for shared volumes." },
     ],
     request: (values) => post(url`/cluster/trash/${entry.id}/recover`, values),
@@ -35,6 +38,7 @@ export default function Trash() {
       rowKey={({ id }) => id}
       columns={[
         { title: "Deleted item", value: title },
+        { title: "Pool", value: "pool", secondary: true },
         { title: "Node", value: "node", secondary: true },
         {
           title: "Volumes",

@@ -20,7 +20,6 @@ from agent.access.authz.rule import (
     service,
     users,
 )
-from kvorum.backup_names import parse_backup_name
 from kvorum.config.backup import BACKUP_OPTIONS, COPY_JOB, parse_options
 from kvorum.config.properties import split_list
 from kvorum.config.user_cfg import parse_pool_name
@@ -111,8 +110,9 @@ def _visible_marks(response: Any, principal: Principal) -> None:
     """Keep the backups of guests with VM.Audit or VM.Backup, or all with Datastore.Allocate on the storage."""
     may_see = principal.judge("VM.Audit", "VM.Backup", is_any_enough=True)
     for volid in list(response.marks):
-        name, storage = parse_backup_name(volid), volid.partition(":")[0]
-        if not (principal.may(f"/storage/{storage}", "Datastore.Allocate") or (name and may_see(f"/vms/{name.vmid}"))):
+        storage, _, name = volid.partition(":")
+        owners = volumes.owners_of_backup(name, principal.acl_index)
+        if not (principal.may(f"/storage/{storage}", "Datastore.Allocate") or any(map(may_see, owners))):
             del response.marks[volid]
 
 

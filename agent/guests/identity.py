@@ -1,0 +1,128 @@
+"""Keeps the record of deleted guests (`former_guests`), and answers which data belongs to the present ones."""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+
+from agent.storage.trash_records import TrashEntry, TrashRecords
+from agent.store import edit
+from agent.store.reader import GuestStore
+from agent.tasks import TaskHandle, warn
+from clusterfs import cluster_time
+from kvorum.backup_names import BackupName, parse_backup_name
+from kvorum.config.user_cfg import USER_CFG, UserConfig
+from kvorum.errors import ConfigError, KvorumError, QuotaExceeded
+from kvorum.ids import Vmid
+
+from . import former_guests
+from .context import OperationContext, Storages
+from .former_guests import PATH, FormerGuest, FormerGuests, owner_at, owner_of_backup
+from .inventory import GuestFile
+
+# Has a file for each guest that any node has tried to back up.
+BACKUP_RESULTS = "backup-results/guests"
+_LISTING_S = 5.0
+
+
+async def load_former(store: GuestStore) -> FormerGuests:
+    return former_guests.parse((await edit.load(store, PATH))[0])
+
+
+async def record_deletion(context: OperationContext, handle: TaskHandle, file: GuestFile) -> None:
+    """Record a guest before it leaves its pool. Can be repeated."""
+    pools = UserConfig.parse((await edit.load(context.store, USER_CFG))[0]).pools.values()
+    record = FormerGuest(
+        vmid=file.vmid,
+        generation=file.generation,
+        deleted_s=int(cluster_time.now()),
+        name=file.display_name[:64],
+        pool=next((pool.id for pool in pools if file.vmid in pool.guests), ""),
+        has_backups=await _has_backups(context, file.vmid),
+    )
+    in_trash = await _ids_in_trash(context)
+    await _change(
+        context.store, lambda old: former_guests.with_deleted(old, record, in_trash), f"delete guest {file.vmid}"
+    )
+    if record.has_backups:
+        handle.log(f"its backups stay with {f'pool {record.pool}' if record.pool else 'the administrators'}")
+
+
+async def continue_from_backup(context: OperationContext, vmid: Vmid, archive: str) -> None:
+    """Give a guest that was restored under its own ID the data that it had before its deletion."""
+    owner = owner_of_backup(await load_former(context.store), parse_backup_name(archive))
+    await continue_as(context, vmid, owner)
+
+
+async def continue_as(context: OperationContext, vmid: Vmid, owner: FormerGuest | None) -> None:
+    if owner and owner.vmid == vmid:
+        await _change(context.store, lambda old: former_guests.with_continued(old, owner), f"restore guest {vmid}")
+
+
+def owner_of_entry(former: FormerGuests, entry: TrashEntry) -> FormerGuest | None:
+    """Return the deleted guest that a trash entry belongs to."""
+    if entry.guest:
+        return next((one for one in former.get(entry.vmid, ()) if one.generation == entry.guest.generation), None)
+    return owner_at(former, entry.vmid, entry.deleted_s)
+
+
+async def ids_with_data(context: OperationContext) -> set[int]:
+    """Return the IDs under which deleted guests have left backups, or the trash has anything."""
+    former = await load_former(context.store)
+    return {one.vmid for records in former.values() for one in records if one.has_backups} | await _ids_in_trash(
+        context
+    )
+
+
+async def of_last_holder(context: OperationContext) -> Callable[[BackupName], bool]:
+    """Return a test for the backups of the present guest with their ID or, while that is free, of the last one.
+
+    Retention applies only to these, so that a new guest's backups do not displace another guest's.
+    """
+    former = await load_former(context.store)
+    present = {file.vmid for file in await context.inventory.all()} if former else set()
+
+    def is_of_last_holder(name: BackupName) -> bool:
+        owner = owner_of_backup(former, name)
+        return owner is None or (name.vmid not in present and owner.generation == former[name.vmid][-1].generation)
+
+    return is_of_last_holder
+
+
+async def _ids_in_trash(context: OperationContext) -> set[int]:
+    return {entry.vmid for entry in await TrashRecords(context.store).all()}
+
+
+async def _has_backups(context: OperationContext, vmid: Vmid) -> bool:
+    if (await edit.load(context.store, f"{BACKUP_RESULTS}/{vmid}.json"))[1]:
+        return True
+    # Proxmox VE and older releases have recorded no result.
+    storages = await context.storages()
+    try:
+        async with asyncio.timeout(_LISTING_S):
+            return any(await asyncio.gather(*(_lists_backups(storages, one, vmid) for one in storages.ids())))
+    except TimeoutError:
+        return True
+
+
+async def _lists_backups(storages: Storages, storage: str, vmid: Vmid) -> bool:
+    with suppress(KvorumError):
+        if "backup" in storages.options(storage).content:
+            names = (parse_backup_name(one.volid) for one in await storages.list(storage, "backup"))
+            return any(name and name.vmid == vmid for name in names)
+    return False
+
+
+async def _change(
+    store: edit.FileStore, change: Callable[[Sequence[FormerGuest]], list[FormerGuest]], reason: str
+) -> None:
+    def apply(content: bytes) -> tuple[None, bytes]:
+        if (before := former_guests.decode(content)) is None:
+            raise ConfigError("it is not valid JSON", path=PATH)
+        after = change(before)
+        return None, content if after == before else former_guests.encode(after)
+
+    try:
+        await edit.change(store, PATH, apply, reason=reason)
+    except (ConfigError, QuotaExceeded) as error:
+        # Deleting guests is the remedy for a full store.
+        warn(f"cannot update {PATH}, which keeps apart the backups of guests with the same ID: {error.message}")
