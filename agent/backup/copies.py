@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 
 from agent.guests.context import OperationContext
 from agent.storage import Storages
@@ -82,7 +83,7 @@ async def copy_backups(context: OperationContext, handle: TaskHandle, options: B
     protected = {parse_volid(one.volid)[1] for one in offered if one.is_protected and is_trusted(one)}
     for one in present:
         if not one.is_protected and (name := parse_volid(one.volid)[1]) in protected:
-            await target.annotate(name, notes=None, is_protected=True)
+            await target.when_unlocked(partial(target.annotate, name, notes=None, is_protected=True))
             handle.log(f"protected {one.volid}, like its original")
     present = [replace(one, is_protected=True) if parse_volid(one.volid)[1] in protected else one for one in present]
     names = plan_copy(offered, present, parse_retention(retention), is_wanted, storage)

@@ -30,6 +30,7 @@ from kvorum.preflight import require_none
 
 from . import vm_start
 from .context import OperationContext, Storages
+from .disk_config import UNFINISHED_KEY
 from .hardware_check import hardware_obstacles
 from .hooks import run_hook
 from .inventory import GuestFile, GuestKind
@@ -106,6 +107,11 @@ async def start_now(
         raise Refused(
             f"guest {file.vmid} is still running on {other}, which does not have its config",
             remedy="shut it down there first; see 'kvorum health'",
+        )
+    if UNFINISHED_KEY in file.config and not overlays:
+        raise Refused(
+            f"the disks of guest {file.vmid} are incomplete, because its live restore was interrupted",
+            remedy="restore it again with 'kvorum backup restore --force'",
         )
     # Booting from disk makes any paused migration copy stale.
     file = await context.without_mark(file)

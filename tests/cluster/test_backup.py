@@ -170,6 +170,15 @@ def test_a_restore_test_boots_a_vm_and_runs_a_command_in_it(lab, site, storage):
         site.wait(site.client.backups.test(archive, command="false", timeout_s=5))
     (failed,) = site.client.backups.coverage()
     assert failed.test_error and failed.restored_time == passed.restored_time
+    if storage == "segments":
+        # The new data is on the second disk, which the VM does not need to boot.
+        site.shell("ls /srv/shared/segments/data/*/* >/tmp/packs; head -c 4M /dev/urandom >/tmp/new")
+        site.shell("qemu-io -c 'write -s /tmp/new 8M 4M' /var/lib/vz/images/100/*.qcow2")
+        archive = site.back_up(storage=storage)
+        pack = site.shell("ls -S /srv/shared/segments/data/*/* | grep -vFf /tmp/packs | head -1")
+        site.shell(f"echo damage | dd of={pack} bs=1M seek=1 conv=notrunc status=none")
+        with pytest.raises(TaskFailed, match="the backup is unreadable"):
+            site.wait(site.client.backups.test(archive, command="cat /dev/sd? >/dev/null; true"))
     assert len(site.client.volumes.list("local", content="images")) == 2
 
 

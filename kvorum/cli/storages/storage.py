@@ -12,6 +12,7 @@ from kvorum.cli._text_files import TextFile
 from kvorum.cli.arguments import parse_settings
 from kvorum.cli.output import output_option, short
 from kvorum.cli.session import Session, dry_run_option
+from kvorum.cli.storages._repository import change_password, show_recovery_sheet
 from kvorum.cli.storages.storage_disks import COMMANDS
 from kvorum.config.options.storage import STORAGE_SCHEMAS
 
@@ -47,7 +48,7 @@ _secret_option = click.option(
 )
 
 
-@click.group(commands=COMMANDS, cls=SynonymGroup)
+@click.group(commands=[*COMMANDS, change_password, show_recovery_sheet], cls=SynonymGroup)
 def storage() -> None:
     """Configure storage and show its usage.
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import io
+import json
 import random
 import shutil
 import subprocess
@@ -119,8 +120,17 @@ async def test_the_next_backup_repairs_and_no_damaged_one_displaces_a_good_one(s
 @soak
 async def test_a_repair_never_harms_an_intact_backup(site):
     await site.back_up(1, 1, 2, 3, 4)
-    damage(site.packs())
-    # This uses only the end of the damaged pack, or others.
+
+    async def cat(*arguments):
+        return json.loads((await site.driver.attempt("cat", "--quiet", *arguments)).text)
+
+    (snapshot,) = await site.driver.snapshots()
+    first = (await cat("blob", snapshot.tree))["nodes"][0]["content"][0]
+    (index,) = site.root.glob("vault/index/*")
+    for pack in (await cat("index", index.name))["packs"]:
+        for blob in (one for one in pack["blobs"] if one["id"] == first):
+            damage(site.root.glob(f"vault/data/*/{pack['id']}"), blob["offset"] + 100)
+    # This shares the damaged pack, but not its damaged part.
     intact = await site.back_up(2, 5, 2, 3, 4)
     with pytest.raises(CommandFailed, match="1 backup"):
         await site.verify()
@@ -192,15 +202,12 @@ async def test_a_prune_frees_space_on_a_full_disk(tmp_path):
 @soak
 async def test_a_deletion_that_the_repository_refuses_fails(site):
     archive = await site.back_up(1, 1)
-    (snapshot,) = site.root.glob("vault/snapshots/*")
-    # A mount point cannot be deleted.
-    subprocess.run(["mount", "--bind", snapshot, snapshot], check=True)
-    subprocess.run(["mount", "-o", "remount,bind,ro", snapshot], check=True)
+    subprocess.run(["chattr", "+a", snapshots := site.root / "vault/snapshots"], check=True)
     try:
         with pytest.raises(CommandFailed):
             await site.driver.free(archive.partition(":")[2])
     finally:
-        subprocess.run(["umount", snapshot], check=True)
+        subprocess.run(["chattr", "-a", snapshots], check=True)
 
 
 @soak
