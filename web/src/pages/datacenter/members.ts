@@ -2,7 +2,7 @@
 import { del, put, url } from "@/api";
 import { plural } from "@/lib/format";
 import { guests, needsRoot } from "@/state";
-import { type Action, openForm } from "@/ui";
+import { type Action, openForm, withUsers } from "@/ui";
 
 interface Member {
   name: string;
@@ -42,11 +42,15 @@ function remove({ name, online }: Member) {
     title: `Remove ${name} from the cluster`,
     submitLabel: "Remove",
     danger: true,
-    intro: [
-      `${name} loses its certificate, and needs a new join token to come back.`,
-      online ? "It is still online." : "",
-      owned.length ? `It owns ${plural(owned.length, "guest")} (${ids}), which can no longer be managed there.` : "",
-    ].join(" "),
+    intro: withUsers(
+      [
+        `${name} loses its certificate, and needs a new join token to come back.`,
+        online ? "It is still online." : "",
+        owned.length ? `It owns ${plural(owned.length, "guest")} (${ids}), which can no longer be managed there.` : "",
+      ].join(" "),
+      "node",
+      name,
+    ),
     fields: [
       {
         name: "typed",

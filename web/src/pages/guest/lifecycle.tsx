@@ -1,7 +1,7 @@
 /** Dialogs that clone, convert and delete a guest. */
 import { del, type Guest, get, post } from "@/api";
 import { guestLabel, guestPath, guests, link, navigate } from "@/state";
-import { confirmAction, labelled, openForm, placementOptions } from "@/ui";
+import { confirmAction, labelled, openForm, placementOptions, UsedBy } from "@/ui";
 import { formatField } from "./diskFields";
 import { defaultPool, NEW_VMID, POOL, storageField } from "./fields";
 import { confirmId, diskNames, Losses, loadLosses, protection, snapshotNames } from "./losses";
@@ -79,9 +79,12 @@ export async function destroy(guest: Guest) {
     submitLabel: "Delete",
     danger: true,
     intro: (
-      <Losses items={["The configuration", ...diskNames(config), ...snapshots]}>
-        This deletes the following, permanently unless the storage has a trash:
-      </Losses>
+      <>
+        <Losses items={["The configuration", ...diskNames(config), ...snapshots]}>
+          This deletes the following, permanently unless the storage has a trash:
+        </Losses>
+        <UsedBy kind="guest" id={String(guest.vmid)} />
+      </>
     ),
     blocked: () => gone() || protection(config),
     fields: [

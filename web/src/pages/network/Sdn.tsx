@@ -108,6 +108,7 @@ export default function Sdn() {
       <CrudTable<Item>
         {...shared}
         title="Vnets"
+        referredAs="bridge"
         path={`${BASE}/vnets`}
         idKey="vnet"
         noun="vnet"
