@@ -1,6 +1,5 @@
 """`kvorum cluster`: cluster creation, membership, recovery and status."""
 
-import sys
 import typing
 from pathlib import Path
 from typing import Any

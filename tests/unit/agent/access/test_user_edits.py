@@ -201,7 +201,8 @@ def test_guest_admin_can_delegate_only_own_privileges() -> None:
     assert not may_grant(owner, "/", "PVEVMUser")
     here_only = principal("acl:0:/vms/100:alice@pve:PVEVMAdmin:")
     assert may_grant(here_only, "/vms/100", "PVEVMUser", propagate=False)
-    assert not may_grant(here_only, "/vms/100", "PVEVMUser")
+    assert may_grant(here_only, "/vms/100", "PVEVMUser"), "nothing is below a guest"
+    assert not may_grant(principal("acl:0:/pool/a:alice@pve:PVEPoolAdmin:"), "/pool/a", "PVEPoolAdmin")
     user = principal("acl:1:/vms/100:alice@pve:PVEVMUser:")
     assert not may_grant(user, "/vms/100", "PVEVMUser")
     assert may_grant(principal("acl:1:/:alice@pve:Administrator:"), "/vms/100", "NoAccess")

@@ -18,7 +18,16 @@ from agent.services.nodes import acme
 from kvorum import errors
 from kvorum.node import Pki
 from kvorum.rpc import from_rpc_error, to_status
-from kvorum.v1 import replica_pb2, replica_pb2_grpc, status_pb2, status_pb2_grpc, store_pb2, store_pb2_grpc
+from kvorum.v1 import (
+    replica_pb2,
+    replica_pb2_grpc,
+    settings_pb2,
+    settings_pb2_grpc,
+    status_pb2,
+    status_pb2_grpc,
+    store_pb2,
+    store_pb2_grpc,
+)
 from kvorum.v1.cluster_pb2_grpc import ClusterServiceStub
 from kvorum.v1.store_pb2_grpc import StoreServiceStub
 
@@ -70,6 +79,7 @@ class FakeClusterfs(store_pb2_grpc.StoreServiceServicer, replica_pb2_grpc.Replic
         store_pb2_grpc.add_StoreServiceServicer_to_server(self, self.server)
         replica_pb2_grpc.add_ReplicaServiceServicer_to_server(self, self.server)
         status_pb2_grpc.add_StatusServiceServicer_to_server(FakeStatus(self), self.server)
+        settings_pb2_grpc.add_SettingsServiceServicer_to_server(FakeSettings(), self.server)
         self.server.add_insecure_port(f"unix:{self.path}")
         await self.server.start()
 
@@ -169,6 +179,11 @@ class FakeClusterfs(store_pb2_grpc.StoreServiceServicer, replica_pb2_grpc.Replic
         store.authors[request.path] = dict(context.invocation_metadata()).get("kvorum-author", "")
         return store_pb2.WriteEntryResponse(entry=entry)
 
+    async def WriteEntries(self, request: Any, context: Any) -> Any:
+        for file in request.files:
+            await self.WriteEntry(file, context)
+        return store_pb2.WriteEntriesResponse(index=self.need().index)
+
     async def DeleteEntry(self, request: Any, context: Any) -> Any:
         store = self.need()
         store.require_quorum()
@@ -194,6 +209,11 @@ class FakeClusterfs(store_pb2_grpc.StoreServiceServicer, replica_pb2_grpc.Replic
                 seen = index
                 if path.startswith(request.path):
                     yield store_pb2.WatchEntriesResponse(index=index, deleted=path)
+
+
+class FakeSettings(settings_pb2_grpc.SettingsServiceServicer):
+    async def GetSettings(self, request: Any, context: Any) -> Any:
+        return settings_pb2.GetSettingsResponse(settings=settings_pb2.Settings(max_file_bytes=1 << 20))
 
 
 class FakeStatus(status_pb2_grpc.StatusServiceServicer):
