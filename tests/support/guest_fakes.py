@@ -203,6 +203,9 @@ class FakeStorages:
         # A storage that never responds.
         self.silent: str = ""
 
+    def ids(self):
+        return ["local", "shared"]
+
     def _storage(self, volid: str) -> str:
         storage = volid.partition(":")[0]
         if storage not in ("local", "shared"):
@@ -239,7 +242,7 @@ class FakeStorages:
         self._storage(storage)
 
     def options(self, storage):
-        return SimpleNamespace(is_shared=storage == "shared")
+        return SimpleNamespace(is_shared=storage == "shared", content=("images", "rootdir"))
 
     def check_allocation(self, storage, size_bytes, image_format, kind):
         self._storage(storage)
