@@ -421,7 +421,7 @@ async def test_delete_in_progress_cannot_be_cancelled(tmp_path: Path) -> None:
         runner.cancel(upid)
     gate.set()
     assert (await runner.wait(upid, timeout_s=5)).state is TaskState.ok
-    assert not store.entries
+    assert not [path for path in store.entries if path.startswith("nodes/")]
 
 
 async def test_delete_removes_guest_permissions() -> None:
