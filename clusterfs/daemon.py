@@ -355,6 +355,7 @@ class Daemon:
             on_identity=self._schedule_identity_change,
             on_change=self._note_change,
             on_status_change=self._note_status_change,
+            time_file=self._places.mark and self._places.mark.with_name(cluster_time.NAME),
         )
         self._note_change()
         running.start()

@@ -21,6 +21,7 @@ from .fuse.filesystem import Mount
 from .fuse.mountpoint import ActiveMount, group_id
 from .fuse.virtual_files import VirtualFiles, set_debug
 from .replica import peer_cache as seeds
+from .replica.history_share import HistoryShare
 from .replica.inflight import InFlightChanges
 from .replica.interfaces import LinkStatus, ReplicaFactory, ReplicaStatus
 from .replica.links import AppliedLinks, LinkFollower
@@ -33,7 +34,9 @@ from .state import format_version, usage
 from .state.apply import State
 from .state.commands import MemberPut, RaiseFormat
 from .state.membership import Member
+from .state.results import Done
 from .status.gossip import Gossip
+from .status.timekeeper import Timekeeper
 
 log = logging.getLogger(__name__)
 
@@ -58,6 +61,7 @@ class ReplicaRuntime:
         on_identity: Callable[[Identity], None] = lambda _identity: None,
         on_change: Callable[[], None] = lambda: None,
         on_status_change: Callable[[], None] = lambda: None,
+        time_file: Path | None = None,
     ) -> None:
         """Assemble the replica.
 
@@ -71,7 +75,14 @@ class ReplicaRuntime:
         self.seed = seed
         self._directory = directory
         self._mountpoint = mountpoint
-        self.machine = StoreMachine(on_broken=on_broken, on_change=on_change)
+        self._timekeeper = Timekeeper(
+            time_file,
+            lambda: (self.machine.state.clock_ms / 1000, len(self.machine.state.members) > 1),
+            is_new_cluster=not seed.joining and not any(directory.glob("raft/*")),
+        )
+        self.machine: StoreMachine = StoreMachine(
+            on_broken=on_broken, on_change=on_change, stamp_ms=self._timekeeper.stamp_ms
+        )
         self.replica = make_replica(
             identity=identity,
             members={member.uid: seed.moved_peers.get(member.uid, member.address) for member in seed.members},
@@ -89,7 +100,9 @@ class ReplicaRuntime:
         )
         self.quorum = Quorum(self.replica)
         self._mounted: ActiveMount | None = None
-        self.gossip = Gossip(uid=identity.uid, name=identity.name, send=self.replica.send_out_of_band)
+        self.gossip = Gossip(
+            uid=identity.uid, name=identity.name, send=self.replica.send_out_of_band, timekeeper=self._timekeeper
+        )
         self._computed = VirtualFiles(node_name=identity.name, machine=self.machine, gossip=self.gossip, cluster=self)
         self._voter_reconciler = VoterReconciler(self.replica, uid=identity.uid)
         self.links = LinkFollower(self.replica, self.machine, uid=identity.uid)
@@ -103,10 +116,12 @@ class ReplicaRuntime:
         self._addresses: Mapping[str, str] = {}
         self.members_counter = 0
         self._rounds = 0
+        self._history_share = HistoryShare()
         self._task_inputs: object = None
         self._reported: frozenset[str] = frozenset()
 
     def start(self) -> None:
+        self._timekeeper.update(())
         self.replica.start()
         try:
             if not self.identity.witness:
@@ -249,6 +264,7 @@ class ReplicaRuntime:
         self._voter_reconciler.round(view.state, status)
         if status.leader == self.identity.uid and status.is_quorate and status.caught_up:
             self._raise_format(view.state, status)
+            self._share_history(view.state)
         if status.is_quorate and status.caught_up and self.identity.uid in view.state.members:
             self._follow_identity(view.state.members[self.identity.uid])
         self._report_usage(view.state, is_leader=status.leader == self.identity.uid)
@@ -276,6 +292,14 @@ class ReplicaRuntime:
         author = Author("root@pam", "cluster", "all members support this log format")
         done = self.proposer.execute(RaiseFormat(version), author, deadline_s=5.0)
         log.info("log format upgraded to version %d", done.number)
+
+    def _share_history(self, state: State) -> None:
+        forget = self._history_share.next_step(state.history, state.settings.history_bytes)
+        author = Author("root@pam", "cluster", "make room in the history")
+        if forget and isinstance(self.proposer.propose(forget, author, deadline_s=5.0), Done):
+            self.note_warning(
+                f"the history is nearly full: removed the oldest versions of {forget.path}, which uses most"
+            )
 
     def _report_usage(self, state: State, *, is_leader: bool) -> None:
         # Every node tracks the warnings, so that a new leader does not repeat them.

@@ -95,7 +95,7 @@ class History(msgspec.Struct, frozen=True, eq=False):
     @classmethod
     def of(cls, since: int, records: Iterable[Record]) -> "History":
         held = list(records)
-        return cls(since, sum(_cost(record) for record in held), held, 0, len(held))
+        return cls(since, sum(cost_of(record) for record in held), held, 0, len(held))
 
     def __len__(self) -> int:
         return self._end - self._start
@@ -126,7 +126,7 @@ class History(msgspec.Struct, frozen=True, eq=False):
         if len(self._shared) != self._end or self._start > len(self) // 4 + 64:
             history = self._copied()
         history._shared.extend(records)
-        cost = self.cost_bytes + sum(_cost(record) for record in records)
+        cost = self.cost_bytes + sum(cost_of(record) for record in records)
         return replace(history, cost_bytes=cost, _end=len(history._shared))
 
     def trimmed(self, settings: Settings, clock_ms: int) -> "History":
@@ -143,7 +143,7 @@ class History(msgspec.Struct, frozen=True, eq=False):
             or shared[start].index == since
         ):
             since = shared[start].index
-            cost -= _cost(shared[start])
+            cost -= cost_of(shared[start])
             start += 1
         if start == self._start:
             return self
@@ -213,7 +213,7 @@ def _without_children(node: Node | None) -> Node | None:
     return replace(node, entries={}, count=0, size=0) if isinstance(node, Directory) and node.entries else node
 
 
-def _cost(record: Record) -> int:
+def cost_of(record: Record) -> int:
     """Return the number of bytes that only this record keeps in memory."""
     before, after = record.before, record.after
     if isinstance(before, File):
