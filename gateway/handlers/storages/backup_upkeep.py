@@ -28,6 +28,22 @@ async def copy_backups(call: Call) -> Value:
     return (await call.agent.ask(request)).task
 
 
+def _run_operation(job_type: str, noun: str) -> Operation:
+    async def run(call: Call) -> Value:
+        started = await call.agent.ask(pb.RunBackupJobRequest(id=call.text("id"), type=job_type))
+        return {"tasks": [*started.tasks], "errors": [*started.errors]}
+
+    return Operation(
+        method="POST",
+        path=f"/cluster/jobs/{job_type}/{{id}}/run",
+        summary=f"Run a {noun} job now",
+        handler=run,
+        rpc="BackupJobService/RunBackupJob",
+        parameters={"id": _ID},
+        result=RUN,
+    )
+
+
 def _job_operations(job_type: str, noun: str) -> Iterator[Operation]:
     table = JOB_TYPES[job_type]
 
@@ -65,10 +81,6 @@ def _job_operations(job_type: str, noun: str) -> Iterator[Operation]:
     async def delete(call: Call) -> None:
         await call.agent.ask(pb.DeleteBackupJobRequest(id=call.text("id"), type=job_type))
 
-    async def run(call: Call) -> Value:
-        started = await call.agent.ask(pb.RunBackupJobRequest(id=call.text("id"), type=job_type))
-        return {"tasks": [*started.tasks], "errors": [*started.errors]}
-
     path, options = f"/cluster/jobs/{job_type}", option_parameters(table.values())
     item, edits = f"{path}/{{id}}", {"delete": words("Options to remove", optional=True), "digest": DIGEST}
     for method, route, summary, handler, rpc, more in (
@@ -91,14 +103,6 @@ def _job_operations(job_type: str, noun: str) -> Iterator[Operation]:
             {"parameters": {"id": _ID, **options, **edits}},
         ),
         ("DELETE", item, f"Delete a {noun} job", delete, "DeleteBackupJob", {"parameters": {"id": _ID}}),
-        (
-            "POST",
-            f"{item}/run",
-            f"Run a {noun} job now",
-            run,
-            "RunBackupJob",
-            {"parameters": {"id": _ID}, "result": RUN},
-        ),
     ):
         yield Operation(
             method=method, path=route, summary=summary, handler=handler, rpc=f"BackupJobService/{rpc}", **more
@@ -135,4 +139,6 @@ OPERATIONS = (
     ),
     *_job_operations(VERIFY_JOB, "verification"),
     *_job_operations(COPY_JOB, "copy"),
+    _run_operation(VERIFY_JOB, "verification"),
+    _run_operation(COPY_JOB, "copy"),
 )

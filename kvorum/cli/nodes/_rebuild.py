@@ -13,7 +13,6 @@ from kvorum.cli._printing import print_result
 from kvorum.cli.output import as_json, output_option, short
 from kvorum.cli.progress import finish
 from kvorum.cli.session import Session
-from kvorum.cli.storages.backup_common import _wait_quietly
 from kvorum.errors import KvorumError, Refused, TaskFailed
 
 if TYPE_CHECKING:
@@ -53,12 +52,12 @@ def rebuild(
     if not yes:
         click.confirm("Are the old nodes off, and should this plan be carried out?", abort=True, err=True)
     step = partial(backups.rebuild, storage, archive=archive, nodes=nodes, target_storage=target_storage)
-    _wait(session, step("settings", node=nodes[0]), output)
+    _wait(session, step("settings", node=nodes[0]))
     for node in nodes:
-        _wait(session, step("guests", node=node), output)
+        _wait(session, step("guests", node=node))
     errors = [f"guest {one.vmid}: {one.note}" for one in guests if one.action == "blocked"]
     for one in (one for one in guests if one.action == "restore"):
-        if error := _restore(session, one, target_storage, output):
+        if error := _restore(session, one, target_storage):
             errors.append(f"guest {one.vmid}: {error}")
     present = {one.vmid for one in session.client.guests.list().guests}
     errors += [
@@ -66,7 +65,7 @@ def rebuild(
     ]
     if errors:
         raise TaskFailed("; ".join(errors), remedy="remove the cause and repeat the command; HA and jobs come last")
-    _wait(session, step("automation", node=nodes[0]), output)
+    _wait(session, step("automation", node=nodes[0]))
     if lost := [str(one.vmid) for one in guests if one.action == "lost"]:
         raise TaskFailed(
             f"the cluster is rebuilt, but these guests have neither disks nor a good backup: {', '.join(lost)}"
@@ -119,24 +118,22 @@ def _age(guest: "RebuildGuest") -> str:
     return f"{time.strftime('%F %R', time.localtime(guest.backup_time))} ({age} old)"
 
 
-def _wait(session: Session, upid: str, output: str) -> None:
-    if output == "json":
-        _wait_quietly(session, upid)
-    else:
-        finish(session, upid, wait=True, output=output)
+def _wait(session: Session, upid: str) -> None:
+    # The log goes to standard error, so that standard output has only the plan.
+    finish(session, upid, wait=True, output="table")
 
 
-def _restore(session: Session, guest: "RebuildGuest", storage: str, output: str) -> str:
+def _restore(session: Session, guest: "RebuildGuest", storage: str) -> str:
     """Restore a guest, and return the error or an empty string."""
     backups = session.client.backups
     try:
         # The plan has no failed backups. A suspect one is the best there is, and restic checks what it reads.
         upid = backups.restore(guest.archive, guest.vmid, node=guest.node, storage=storage, allow_damaged=True)
-        _wait(session, upid, output)
+        _wait(session, upid)
     except TaskFailed as error:
         # If the backup is at fault, the next plan has the one before it.
         with suppress(KvorumError):
-            _wait(session, backups.verify(archive=guest.archive, node=guest.node), output)
+            _wait(session, backups.verify(archive=guest.archive, node=guest.node))
         return error.message
     except KvorumError as error:
         return error.message

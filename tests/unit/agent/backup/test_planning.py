@@ -79,7 +79,10 @@ def test_protected_and_renamed_backups_are_never_pruned():
         "100-old",
         "101-2020_01_01-00_00_00",
     ]
-    volumes = [SimpleNamespace(volid=f"a:backup/vzdump-qemu-{one}.vma", is_protected="_03" in one) for one in names]
+    volumes = [
+        SimpleNamespace(volid=f"a:backup/vzdump-qemu-{one}.vma", verification=None, is_protected="_03" in one)
+        for one in names
+    ]
     assert [*mark(volumes, {"keep-last": 1}, bool).values()] == ["remove", "keep", "protected", "renamed", "keep"]
 
 
