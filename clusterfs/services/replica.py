@@ -4,6 +4,7 @@
 
 import math
 from collections.abc import Iterable, Mapping
+from functools import partial
 
 import grpc
 
@@ -12,12 +13,13 @@ from clusterfs.replica import renewal_schedule
 from clusterfs.replica.interfaces import LinkStatus
 from clusterfs.replica.links import AppliedLinks
 from clusterfs.replica.recovery import RecoveryPlan
+from clusterfs.replica.renewals import Renewals
 from clusterfs.replica.state_machine import LeaseView
 from clusterfs.services.calls import author, deadline, unary_handler
 from clusterfs.state.commands import SLOT_VERSION, VERSION, LeaseAcquire, LeaseFence, LeaseRenew, LeaseRest
 from clusterfs.state.membership import Member, RemovedMember, last_renewal_sent_ms
 from kvorum.cluster_links import priority_of
-from kvorum.errors import OutcomeUnknown, Refused
+from kvorum.errors import Refused
 from kvorum.ids import parse_node_name, parse_node_uid
 from kvorum.node import NODE_REMOVED
 from kvorum.v1 import replica_pb2, replica_pb2_grpc
@@ -29,6 +31,7 @@ NO_SPACE = "no space for the log: this node does not count towards the quorum un
 class ReplicaService(replica_pb2_grpc.ReplicaServiceServicer):
     def __init__(self, daemon: Daemon) -> None:
         self._daemon = daemon
+        self._renewals = Renewals()
 
     @unary_handler
     def ActivateReplica(
@@ -180,14 +183,18 @@ class ReplicaService(replica_pb2_grpc.ReplicaServiceServicer):
         op = LeaseRenew(
             request.uid, request.incarnation, request.sent_ms, terms.pause_after_ms, terms.takeover_after_ms, slot
         )
-        try:
-            done = running.proposer.execute(op, author(context), deadline_s=deadline(context))
-        except OutcomeUnknown:
-            earlier_ms = last_renewal_sent_ms(running.machine.state.leases.get(request.uid), request.incarnation)
+        deadline_s = deadline(context)
+        commit = partial(running.proposer.execute, op, author(context), deadline_s=deadline_s)
+
+        def applied_ms() -> int:
             # Without quorum the call fails early, and the holder must see why.
-            if not (request.accepts_earlier and earlier_ms and running.quorum.is_quorate):
-                raise
-            return replica_pb2.RenewLeaseResponse(earlier_sent_ms=earlier_ms)
+            may_tell = request.accepts_earlier and running.quorum.is_quorate
+            held = running.machine.state.leases.get(request.uid)
+            return last_renewal_sent_ms(held, request.incarnation) if may_tell else 0
+
+        done = self._renewals.renew(commit, request.sent_ms, applied_ms, deadline_s)
+        if isinstance(done, int):
+            return replica_pb2.RenewLeaseResponse(earlier_sent_ms=done)
         next_in_ms = _next_in_ms(request, running.machine.leases())
         return replica_pb2.RenewLeaseResponse(renewal=done.number, next_in_ms=next_in_ms, slot=slot)
 

@@ -103,7 +103,7 @@ class Renewed:
 
 @dataclass(frozen=True, slots=True)
 class Delayed:
-    """The call timed out, but the renewal that was sent at `sent_at` is committed."""
+    """This renewal is not committed yet, but the one that was sent at `sent_at` is committed."""
 
     sent_at: float
     incarnation: int

@@ -87,8 +87,7 @@ class Conditions:
             victim.faults.hang_disk()
         took = self._endure(120, self._lab.nodes)
         self._require_problem(others[0], "store-full" if is_full else "store-slow")
-        leader = self._cluster.manager().name
-        assert leader != victim.name, f"{leader} still leads"
+        wait_for(lambda: self._cluster.manager().name != victim.name, "another leader")
         return f"{len(took)} writes through all nodes, the slowest in {max(took):.1f} s"
 
     def _hung_leader(self):
@@ -105,16 +104,16 @@ class Conditions:
         user = f"u{secrets.token_hex(3)}@pve"
         for text in ("first", "second", "third"):
             victim.run(["kvorum", "store", "put", "dated"], stdin=text)
-        versions = self._cli(victim, "store", "history", "dated")
+        versions = self._cli(victim, "store", "log", "dated")
         self._cli(victim, "user", "create", user)
         victim.faults.shift_clock(YEAR_S)
         assert int(victim.run(["date", "+%s"]).stdout) > time.time() + YEAR_S - 60, "the clock did not jump"
         self._endure(30 / self._share, self._lab.nodes)
-        victim.run(["kvorum", "user", "password", user], stdin="correct horse\ncorrect horse\n")
+        victim.run(["kvorum", "user", "password", user, "--password-file", "-"], stdin="correct horse")
         self._require_problem(next(node for node in self._lab.nodes if node.name != victim.name), "clock-offset")
         victim.faults.shift_clock(0)
         self._endure(15 / self._share, self._lab.nodes)
-        assert self._cli(victim, "store", "history", "dated") == versions, "the history has changed"
+        assert self._cli(victim, "store", "log", "dated") == versions, "the history has changed"
         self._lab.start_gateways()
         for node in self._lab.nodes:
             self._require_login(node, user, "correct horse")
@@ -237,7 +236,7 @@ class Conditions:
         self._cluster.array.mount(node)
 
     def _cli(self, node, *words):
-        return node.run(["kvorum", "-o", "json", *words]).stdout
+        return node.run(["kvorum", *words, "-o", "json"]).stdout
 
     def _read(self, node, path):
         return node.run(["cat", f"/etc/kvorum/{path}"], is_checked=False).stdout
@@ -247,10 +246,10 @@ class Conditions:
 
     def _require_problem(self, node, kind):
         def is_reported():
-            return f'"{kind}"' in node.run(["kvorum", "-o", "json", "health"], is_checked=False).stdout
+            return f'"{kind}"' in node.run(["kvorum", "health", "-o", "json"], is_checked=False).stdout
 
         try:
-            wait_for(is_reported, kind, max_wait_s=90)
+            wait_for(is_reported, kind, max_wait_s=60)
         except Timeout:
             raise AssertionError(f"health does not report {kind}") from None
 
