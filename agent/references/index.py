@@ -34,7 +34,7 @@ def is_relevant(path: str) -> bool:
 
 async def read_files(store: GuestStore, kinds: Collection[Kind]) -> Files:
     """Read the files that can refer to objects of these kinds."""
-    files = {}
+    files: dict[str, tuple[bytes, int]] = {}
     for source in (one for one in SOURCES if not one.kinds.isdisjoint(kinds)):
         directory, star, tail = source.path.partition("/*")
         entries = await _listed(store, directory, with_content=not tail) if star else ()
@@ -71,7 +71,7 @@ class DanglingReferences:
 
     async def find(self, nodes: Collection[str]) -> list[Reference]:
         """`nodes` has the members' names. The store's directories lack witnesses, and include some removed nodes."""
-        files = await read_files(self._store, Kind)
+        files = await read_files(self._store, [*Kind])
         defining = {path: (await load(self._store, path))[0] for path in {path for path, _ in DEFINITIONS.values()}}
         return await asyncio.to_thread(self._compare, files, defining, nodes)
 

@@ -13,7 +13,7 @@ ACME_DOMAIN = Option("acmedomain", "properties", "A further name for the ACME ce
     Option("domain", "string", "Host name; an address without a DNS plugin, or a wildcard with one.", label="Domain",
            required=True, check=lambda name: check_names([name], by_dns=name.startswith("*."))),
     Option("plugin", "string", "DNS plugin, or standalone for http-01.", label="Plugin", default=STANDALONE,
-           pattern=ACCOUNT_NAME, hint=ACCOUNT_HINT),
+           pattern=ACCOUNT_NAME, hint=ACCOUNT_HINT, refers_to="acme-plugin"),
     Option("alias", "string", "Name for a DNS challenge.", support=IGNORED,
            reason="the CNAME record of _acme-challenge is followed without it"),
 ))

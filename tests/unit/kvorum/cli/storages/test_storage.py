@@ -12,7 +12,7 @@ from click.testing import CliRunner, Result
 from kvorum.cli.storages.storage import storage
 from kvorum.cli.storages.volume import volume
 from kvorum.errors import InvalidInput, Refused, Unreachable
-from kvorum.v1 import overview_pb2, storage_pb2, volume_pb2
+from kvorum.v1 import overview_pb2, reference_pb2, storage_pb2, volume_pb2
 
 LOCAL = storage_pb2.Storage(storage="local", type="dir", options={"path": "/x", "content": "iso", "disable": "1"})
 
@@ -70,7 +70,9 @@ class FakeVolumes:
 
 @pytest.fixture
 def client() -> SimpleNamespace:
-    return SimpleNamespace(storages=FakeStorages(), volumes=FakeVolumes())
+    users = reference_pb2.ListReferencesResponse(references=[{"holder": "backup job daily"}])
+    config = SimpleNamespace(used_by=lambda kind, name: users)
+    return SimpleNamespace(storages=FakeStorages(), volumes=FakeVolumes(), config=config)
 
 
 def run(client: SimpleNamespace, command: Any, *words: str) -> Result:
@@ -88,7 +90,7 @@ def test_storages_are_listed_with_capacity(client: SimpleNamespace) -> None:
 def test_storage_commands_pass_arguments(client: SimpleNamespace) -> None:
     run(client, storage, "add", "fast", "path=/srv/a=b", "content=iso")
     run(client, storage, "set", "fast", "disable=1", "--delete", "nodes")
-    run(client, storage, "remove", "fast")
+    assert "fast was used by backup job daily" in run(client, storage, "remove", "fast").stderr
     assert client.storages.asked == [
         ("fast", "dir", {"path": "/srv/a=b", "content": "iso"}),
         ("fast", {"disable": "1"}, ("nodes",)),
