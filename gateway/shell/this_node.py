@@ -52,6 +52,9 @@ def attach(session: Session, vmid: int, command: Sequence[str], *, keeps_environ
         return
     guest = session.client.guests.get(vmid)
     if guest.state == GUEST_STATE_RUNNING and guest.node == _node_of(session):
-        sys.stdout.flush()
+        if sys.stdin is None:
+            # lxc-attach fails if the caller has closed it.
+            os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+            os.set_inheritable(0, True)
         environment = "--keep-env" if keeps_environment else "--clear-env"
         os.execvp("lxc-attach", ["lxc-attach", "--name", str(vmid), environment, "--", *command])  # noqa: S606
