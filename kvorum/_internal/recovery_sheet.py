@@ -1,37 +1,37 @@
-"""The page that lets the owner of a restic repository get data back without the cluster."""
+"""The page that lets the owner of a backup storage get data back without the cluster."""
 
 import shlex
 from collections.abc import Mapping
 
-from kvorum.errors import InvalidInput
+from kvorum.config.options.storage import STORAGE_SCHEMAS
 
 
 def recovery_sheet(storage: str, storage_type: str, options: Mapping[str, str]) -> str:
     """Return the text for a storage. It has blanks for the secrets, which the API never returns."""
-    if storage_type != "restic":
-        raise InvalidInput(f"{storage} is not a restic storage", field="storage", remedy="only those have a sheet")
-    repository = options["repository"]
-    settings = [f"{key}={options[key]}" for key in ("repository", "access-key", "shared") if key in options]
-    add = shlex.join(["kvorum", "storage", "add", storage, "--type", "restic", *settings])
-    blanks = "Password:       ______________________________"
-    exports = f"export RESTIC_REPOSITORY={shlex.quote(repository)}"
-    if repository.startswith("s3:"):
-        blanks += "\nS3 secret key:  ______________________________"
-        exports += f" AWS_ACCESS_KEY_ID={shlex.quote(options.get('access-key', ''))} AWS_SECRET_ACCESS_KEY=..."
-        add += " --secret secret-key KEY_FILE"
-    return f"""Recovery sheet for the backups on {storage}
+    settings = [f"{key}={value}" for key, value in sorted(options.items()) if key not in ("nodes", "disable")]
+    add = shlex.join(["kvorum", "storage", "add", storage, "--type", storage_type, *settings])
+    known = STORAGE_SCHEMAS[storage_type].secrets if storage_type in STORAGE_SCHEMAS else {}
+    used = {"password": True, "secret-key": "access-key" in options, "encryption-key": True, "keyring": True}
+    secrets = [name for name in known if used.get(name)]
+    blanks = "".join(f"{name}: {'_' * 40}\n\n" for name in secrets)
+    text = f"""Recovery sheet for the backups on {storage}
 
-Fill it in and keep it outside the cluster. The backups cannot be read without the password.
+Keep it outside the cluster{", with the secrets that the storage uses. Without them, the backups are lost" if secrets else ""}.
 
-Repository:     {repository}
-{blanks}
-
-To rebuild the cluster, on a new node:
+{blanks}To rebuild the cluster, on a new node:
 
     kvorum cluster init NAME
-    {add} --secret password FILE
+    {add}{"".join(f" --secret {name} FILE" for name in secrets)}
     kvorum cluster rebuild {storage}
+"""
+    return text + _without_kvorum(options) if storage_type == "restic" else text
 
+
+def _without_kvorum(options: Mapping[str, str]) -> str:
+    exports = f"export RESTIC_REPOSITORY={shlex.quote(options.get('repository', ''))}"
+    if "access-key" in options:
+        exports += f" AWS_ACCESS_KEY_ID={shlex.quote(options['access-key'])} AWS_SECRET_ACCESS_KEY=..."
+    return f"""
 To get data with restic alone, which asks for the password:
 
     {exports}

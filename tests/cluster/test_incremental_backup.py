@@ -279,12 +279,18 @@ def test_jobs_copy_and_verify_backups(site):
 def test_a_backup_reads_in_full_if_its_parent_has_lost_data(site, samples, warning):
     start_vm(site)
     back_up(site)
+    # The parent's own description stays readable if only the packs of the backup before it are lost.
+    packs = "ls /srv/shared/vault/data/*/*"
+    before = set(site.shell(packs).split())
     write(site, 1, "9M")
     back_up(site)
-    site.shell(f"rm $(ls -S /srv/shared/vault/data/*/* | head -1); {RESTIC} -q rebuild-index")
+    lost = set(site.shell(packs).split()) - before
+    write(site, 2, "13M")
+    back_up(site)
+    site.shell(f"rm {' '.join(lost)}; {RESTIC} -q rebuild-index")
     archive, log = back_up(site, **{"compare-segments": samples})
     site.restore(archive)
-    assert warning in log and site.checksums(101, "scsi1") == site.checksums(100, "scsi1")
+    assert warning in log and site.checksums(101, "scsi1") == site.checksums(100, "scsi1"), log
 
 
 @soak

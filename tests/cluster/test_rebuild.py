@@ -64,6 +64,7 @@ def test_every_guest_comes_back(lost, has_shared_storage):
             shutil.copytree(left / "san", lab.layout.shared / "san")
         add = "kvorum storage add vault --type restic repository=/srv/shared/fetched shared=1 --secret password -"
         site.shell(f"echo {restic.PASSWORD} | {add}")
+        assert "export RESTIC_REPOSITORY=/srv/shared/fetched" in site.shell("kvorum storage recovery-sheet vault")
 
         def plan():
             found = json.loads(site.shell("kvorum cluster rebuild vault --dry-run -o json"))
@@ -89,6 +90,8 @@ def test_every_guest_comes_back(lost, has_shared_storage):
         assert beat_after(client, 101, 0)
         if has_shared_storage:
             assert "user.cfg" in site.shell(f"kvorum backup files {site.archives('vault')[0]}")
+            site.shell("echo another | kvorum storage change-password vault --password-file -")
+            assert site.shell("RESTIC_PASSWORD=another restic --no-cache -r /srv/shared/fetched list snapshots")
             client.store.write("nodes/n1/qemu-server/103.conf", half_restored)
             site.shell("kvorum vm unlock 103")
             with pytest.raises(KvorumError, match="live restore was interrupted"):

@@ -132,7 +132,7 @@ OPERATIONS = (
         "GET",
         "/storage/{storage}/recovery-sheet",
         "StorageService/GetStorage",
-        "Get the commands that read a restic storage's backups without the cluster",
+        "Get the commands that read a storage's backups without the cluster",
         parameters={"storage": text()},
         result=text(),
         respond=lambda found: recovery_sheet(found.storage.storage, found.storage.type, found.storage.options),

@@ -1,4 +1,4 @@
-"""`kvorum storage change-password` and `recovery-sheet`, for restic repositories."""
+"""`kvorum storage change-password` and `recovery-sheet`."""
 
 from typing import TextIO
 
@@ -43,7 +43,7 @@ def change_password(
 @_name
 @click.pass_obj
 def show_recovery_sheet(session: Session, name: str) -> None:
-    """Print how to read a restic storage's backups without this cluster.
+    """Print how to read a storage's backups without this cluster.
 
     \b
     Example:
