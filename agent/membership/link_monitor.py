@@ -22,7 +22,7 @@ log = logging.getLogger(__name__)
 
 TICK_S = 2.0
 INTERVAL_S = 60.0
-FAULTY_INTERVAL_S = 10.0
+RETRY_S = 10.0
 # With one link there is no other to choose, and the result is only reported.
 SINGLE_LINK_INTERVAL_S = 300.0
 
@@ -79,17 +79,20 @@ class LinkMonitor:
         due = [path for path in paths if self._due[path] <= now]
         results = await asyncio.gather(*(probe(path.source, path.address, self._core.port) for path in due))
         before = self._failed
-        self._failed = {path: before[path] for path in paths if path in before and path not in due}
-        faults = {path: why for path, why in self.faults.items() if path in self._failed}
+        self._failed = {path: why for path, why in before.items() if path in self._due}
+        faults = {path: why for path, why in self.faults.items() if path in self._due}
         for path, failure in zip(due, results, strict=True):
-            # A refusal shows that the link works and the agent is down.
-            if failure is None or failure is Failure.refused:
+            self._due[path] = now + RETRY_S
+            if failure is None:
                 self._due[path] = now + (INTERVAL_S if has_choice else SINGLE_LINK_INTERVAL_S)
-                continue
-            self._due[path] = now + FAULTY_INTERVAL_S
-            self._failed[path] = failure
-            if before.get(path) is failure:
-                faults[path] = failure
+                self._failed.pop(path, None)
+                faults.pop(path, None)
+            elif (
+                failure is not Failure.refused
+            ):  # a refusal means that the agent is down, and says nothing about the link
+                self._failed[path] = failure
+                if before.get(path) is failure:
+                    faults[path] = failure
         if faults != self.faults:
             self.faults = faults
             self.on_change()

@@ -582,7 +582,8 @@ class TlsTransport(RaftTransport):
         current = self._up[uid]
         order = self._cluster_links.order_for(uid)
         # A peer leaves a preferred link only if it has failed, which this node may not have noticed yet.
-        if current is before and order.index(link.number) > order.index(before.number):
+        is_avoided = (uid, link.number) in self._cluster_links.avoided
+        if current is before and order.index(link.number) > order.index(before.number) and not is_avoided:
             before.working_since = now
             link.is_stalled = False
             current = link

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 from agent.health.membership_checks import of_link
 from agent.membership import link_monitor
 from agent.membership.address_check import dependent_peers
-from agent.membership.link_monitor import FAULTY_INTERVAL_S, LinkMonitor
+from agent.membership.link_monitor import RETRY_S, LinkMonitor
 from agent.membership.probe import Failure, probe
 from agent.membership.view import Member, MemberLink, MembershipView
 from kvorum.listening import listen_tcp
@@ -54,7 +54,7 @@ def test_transfers_leave_link_0_only_while_it_is_down():
 
 
 async def test_failed_link_is_avoided_at_once_and_reported_if_it_fails_again(monkeypatch):
-    results, avoided, clock = {"10.0.1.2": Failure.large_packets, "10.0.0.2": Failure.refused}, [], [0.0]
+    results, avoided, clock = {"10.0.1.2": Failure.refused}, [], [0.0]
 
     async def fake_probe(source, address, port):
         return results.get(address)
@@ -69,10 +69,14 @@ async def test_failed_link_is_avoided_at_once_and_reported_if_it_fails_again(mon
 
     async def check():
         await monitor.check()
-        clock[0] += FAULTY_INTERVAL_S
+        clock[0] += RETRY_S
         return avoided, [of_link(core.membership.view, *fault).id for fault in monitor.faults.items()]
 
+    assert await check() == ([], [])
+    results["10.0.1.2"] = Failure.large_packets
     assert await check() == ([("n2", 1)], [])
+    assert await check() == ([("n2", 1)], ["link-mtu/1"])
+    results["10.0.1.2"] = Failure.refused
     assert await check() == ([("n2", 1)], ["link-mtu/1"])
     results.clear()
     assert await check() == ([], [])

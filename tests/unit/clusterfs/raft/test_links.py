@@ -100,6 +100,22 @@ async def test_every_kind_of_cut_is_survived_and_traffic_returns():
 
 @pytest.mark.soak
 @isolated
+async def test_avoided_link_is_a_last_resort_even_if_the_peer_prefers_it():
+    with tempfile.TemporaryDirectory() as directory:
+        cluster = start(Path(directory))
+        peers = {other: {1: address(other, 1)} for other in "bc"}
+        cluster.replicas["a"].set_links(Links({1: address("a", 1)}, peers, (0, 1), frozenset({("b", 0)})))
+        until(lambda: ("a", "b", 1) in links(cluster, "is_active"), what="the other link")
+        for _ in range(int(8 * FAILBACK_S)):
+            keep_committing(cluster, 0.3)
+            assert ("a", "b", 1) in links(cluster, "is_active")
+        drop("ip saddr 127.0.1.0/24")
+        until(lambda: ("a", "b", 0) in links(cluster, "is_active"), what="the avoided link")
+        cluster.stop_all()
+
+
+@pytest.mark.soak
+@isolated
 async def test_node_without_the_second_link_keeps_working():
     with tempfile.TemporaryDirectory() as directory:
         cluster = start(Path(directory), linked=("a", "b"))
