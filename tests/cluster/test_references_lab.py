@@ -6,6 +6,7 @@ import time
 import pytest
 
 from kvorum.errors import KvorumError, TaskFailed
+from kvorum.node import IDENTITY_FILE, load_identity
 from kvorum.v1.guest_pb2 import GUEST_KIND_VM
 
 from cluster.guest_lab import MICRO, client_of, cluster_lab, state, until
@@ -103,3 +104,11 @@ def test_a_rename_keeps_a_vnet_and_the_trash(lab, client):
     assert "warnings: 0" in kvorum(lab, "config check")
     assert "own was used by guest 300" in kvorum(lab, "storage remove own --force")
     until(lambda: "dangling-reference/300" in kvorum(lab, "health -o json"), "the health problem")
+
+
+def test_another_node_finishes_an_interrupted_rename(lab, client):
+    """The files are as an agent leaves them if it dies after the member has got its new name."""
+    node = load_identity(lab.node("n2").path(IDENTITY_FILE))
+    client.store.write("ha/groups.cfg", b"group: g\n\tnodes before\n")
+    client.store.write("node-rename.json", json.dumps({"uid": node.uid, "old": "before", "new": node.name}).encode())
+    until(lambda: f"nodes {node.name}" in lab.node("n1").run(["cat", "/etc/kvorum/ha/groups.cfg"]).stdout, "the rename")

@@ -350,3 +350,12 @@ def test_a_node_whose_disk_hangs_still_reports(tmp_path, monkeypatch):
         assert PAUSED.id in cluster.nodes["n1"].monitor.problems
 
     run_in_virtual_time(monkeypatch, run(Cluster(tmp_path)))
+
+
+@scenario
+async def test_a_renamed_node_forgets_the_problems_under_its_old_name(cluster, n1, n2, n3):
+    await cluster.start()
+    await cluster.set(n2.findings, PAUSED)
+    n2.stop_agent()
+    assert [*n2.monitor._load("n2", "n2").own] != []
+    assert [*n2.monitor._load("n2", "rack2").own] == []
