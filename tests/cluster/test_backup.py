@@ -268,7 +268,7 @@ def test_the_runbook_rebuilds_a_cluster(lab, site):
         "yearly", {"schedule": "yearly", "all": "1", "storage": "nas", "cluster-config": "1"}
     )
     site.shell("kvorum backup job run yearly")
-    config, guest = site.archives()
+    config, _, guest = site.archives()
     with tarfile.open(
         fileobj=io.BytesIO(b"".join(one.data for one in site.client.volumes.download(config)))
     ) as archive:
