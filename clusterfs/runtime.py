@@ -75,14 +75,9 @@ class ReplicaRuntime:
         self.seed = seed
         self._directory = directory
         self._mountpoint = mountpoint
-        self._timekeeper = Timekeeper(
-            time_file,
-            lambda: (self.machine.state.clock_ms / 1000, len(self.machine.state.members) > 1),
-            is_new_cluster=not seed.joining and not any(directory.glob("raft/*")),
-        )
-        self.machine: StoreMachine = StoreMachine(
-            on_broken=on_broken, on_change=on_change, stamp_ms=self._timekeeper.stamp_ms
-        )
+        is_new = not seed.joining and not any(directory.glob("raft/*"))
+        self._timekeeper = Timekeeper(time_file, self._recorded_time, is_new_cluster=is_new)
+        self.machine = StoreMachine(on_broken=on_broken, on_change=on_change, stamp_ms=self._timekeeper.stamp_ms)
         self.replica = make_replica(
             identity=identity,
             members={member.uid: seed.moved_peers.get(member.uid, member.address) for member in seed.members},
@@ -119,6 +114,10 @@ class ReplicaRuntime:
         self._history_share = HistoryShare()
         self._task_inputs: object = None
         self._reported: frozenset[str] = frozenset()
+
+    def _recorded_time(self) -> tuple[float, bool]:
+        state = self.machine.state
+        return state.clock_ms / 1000, len(state.members) > 1
 
     def start(self) -> None:
         self._timekeeper.update(())

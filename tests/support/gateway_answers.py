@@ -190,6 +190,7 @@ ANSWERS: dict[str, object] = {
                        "RevokeCertificate")
     },
     "ListCertificates": certificate_pb2.ListCertificatesResponse(certificates=[_CERTIFICATE]),
+    "RenewAuthority": certificate_pb2.RenewAuthorityResponse(certificate=_CERTIFICATE),
     "SetCertificate": certificate_pb2.SetCertificateResponse(certificate=_CERTIFICATE),
     "GetNodeTime": node_pb2.GetNodeTimeResponse(time=1, timezone="Europe/Vienna", utc_offset_seconds=3600),
     "GetNodeDns": node_pb2.GetNodeDnsResponse(servers=["192.0.2.1", "192.0.2.2"], search="example.org"),

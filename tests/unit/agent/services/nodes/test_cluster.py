@@ -7,8 +7,10 @@ from typing import Any
 
 import pytest
 
+from agent.health.model import Finding, Severity
 from agent.membership import join as membership_join
 from kvorum import errors
+from kvorum.cli.nodes.cluster import node_row
 from kvorum.v1 import cluster_pb2 as pb
 from kvorum.v1 import store_pb2
 
@@ -48,6 +50,15 @@ async def test_bootstrap_writes_initial_files(world: Any) -> None:
     status = await node.cluster.GetClusterStatus(pb.GetClusterStatusRequest())
     assert (status.cluster_name, status.quorate, status.leader) == ("test", True, "nodes/n1")
     assert status.nodes[0].local
+
+
+async def test_the_status_shows_a_lagging_replica(world: Any, monkeypatch: Any) -> None:
+    node = await found(world)
+    problem = Finding("store-lagging", "n1", Severity.error, "nodes/n1", "", "")
+    monkeypatch.setattr(node.agent.registry.health, "_evaluate", lambda: None)
+    node.agent.registry.health.problems = {problem.id: problem}
+    status = await node.cluster.GetClusterStatus(pb.GetClusterStatusRequest())
+    assert node_row(status.nodes[0])["state"] == "online, lagging"
 
 
 async def test_a_second_node_joins_by_a_token(world: Any) -> None:
