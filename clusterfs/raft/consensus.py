@@ -183,8 +183,8 @@ class Consensus(Reads):
             self._has_updates, self._is_answered = False, False
             poll(max(0.0, until - self._now()))
             is_quiet = self._is_answered and not self._has_updates and not self._is_due and self._isLeader()
-            is_asked = self._are_commands_due() or self._calls or self._reads or self._confirming
-            is_asked = is_asked or self.log.is_write_finished
+            has_requests = self._calls or self._reads or self._confirming
+            is_asked = self._are_commands_due() or has_requests or self.log.is_write_finished
             if not is_quiet or is_asked or self.connected != self._reported_connections or self._now() >= until:
                 return
 
