@@ -247,3 +247,18 @@ async def test_changing_the_password_replaces_the_key(site):
     assert len([*site.root.glob("vault/keys/*")]) == 1
     with pytest.raises(Refused, match="wrong password"):
         await storage_config.update_storage(site.host, "vault", {"password": restic.PASSWORD})
+
+
+@pytest.mark.cluster
+async def test_a_share_is_mounted_with_its_new_password_before_that_is_stored(site, tmp_path, monkeypatch):
+    script = '#!/bin/sh\ngrep -q password=right "${4##*credentials=}" && mount -t tmpfs "$1" "$2"\n'
+    (helper := tmp_path / "mount.cifs").write_text(script)
+    helper.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    site.store._put("storage.cfg", b"cifs: nas\n\tserver 127.0.0.1\n\tshare one\n\tusername bob\n", placed=True)
+    with pytest.raises(Refused, match="cannot mount"):
+        await storage_config.update_storage(site.host, "nas", {"password": "wrong"})
+    assert await site.read("priv/storage/nas.pw") is None
+    await storage_config.update_storage(site.host, "nas", {"password": "right"})
+    assert b"right" in await site.read("priv/storage/nas.pw") and not [*tmp_path.glob("kvorum-probe-*")]
