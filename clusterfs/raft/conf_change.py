@@ -103,7 +103,9 @@ class MembershipChanges(Replication):
     def _hand_over(self, now: float) -> None:
         if now - self._handed_over_at > self.options.heartbeat_s:
             self._handed_over_at = now
-            self.transferLeadership()
+            heirs = [node for node in self._heirs() if self._received.get(node) == self.log.last_index]
+            if heirs and self._isLeader():
+                self._abdicate(heirs)
 
     def _obstacle(self, change: ConfChange) -> str:
         """Describe what a change is waiting for, or return "" once it is applied.

@@ -330,6 +330,12 @@ class Consensus(Reads):
         self._batch_started_at = None
         while self._commands and taken < self.options.batch_entries and taken_bytes < self.options.batch_bytes:
             command = self._next_command()
+            if self.log.unsynced_bytes >= self.options.unsynced_bytes:
+                if command.origin is not None:
+                    answers.setdefault(command.origin[0], ForwardReply([], [])).busy.append(command.origin[1])
+                elif command.callback is not None:
+                    command.callback(None, FAIL_REASON.QUEUE_FULL)
+                continue
             stamped = self._stamped(command.command)
             if stamped is not None:
                 index = self._append(stamped, self.raftCurrentTerm)

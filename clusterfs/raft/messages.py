@@ -102,7 +102,8 @@ class AppendReply(Message, tag="append_reply", frozen=True):
     hint: NonNegativeInt
     sent_at: float
     received: NonNegativeInt = 0
-    sync_s: Age = 0.0
+    # Released versions do not measure it.
+    sync_s: Age | None = None
 
 
 class SnapshotReply(Message, tag="snapshot_reply", frozen=True):

@@ -214,6 +214,8 @@ class Replication(Elections):
             sending.close()
             sending = None
         if sending is None:
+            # What the follower had only in memory may be gone.
+            self._received[node] = self._SyncObj__raftMatchIndex[node]
             sending = self._snapshot_senders[node] = SnapshotSender(*self.snapshots.open())
             log.info("%s: sending %s the snapshot at log index %d", self.uid, node.id, sending.point.index)
         if self.exchange.backlog_bytes(node.id) > self.options.queue_bytes // 4:
@@ -264,7 +266,8 @@ class Replication(Elections):
                 return
             self._SyncObj__raftMatchIndex[node] = max(match, message.match)
             self._received[node] = max(self._received.get(node, 0), received)
-            self._sync_s[node] = message.sync_s
+            if message.sync_s is not None:
+                self._sync_s[node] = message.sync_s
             self._has_updates |= message.match > match
             following = self._SyncObj__raftNextIndex[node]
             if node in self._probes and received >= following - 1:
@@ -275,7 +278,7 @@ class Replication(Elections):
         if node in self._probes and message.prev != self._SyncObj__raftNextIndex[node] - 1:
             return
         if message.prev <= match:
-            if not is_newest:
+            if not is_newest or message.prev < 0:
                 return
             # Its disk was put back to an earlier state, or does not keep what it has synced.
             log.error("%s: %s has lost entries up to %d that it acknowledged; resending", self.uid, node.id, match)
@@ -342,7 +345,8 @@ class Replication(Elections):
             self._add(command, index, term)
         match = max(prev + len(entries), committed)
         self._commit(min(message.commit_index, match))
-        if not message.quiet:
+        # An answer to refused entries would make the leader send them again at once.
+        if not message.quiet and len(entries) == len(message.entries):
             self._acknowledge(node, match, message.sent_at, is_urgent=not entries)
 
     def _first_of_term(self, index: int, term: int) -> int:

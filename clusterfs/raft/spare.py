@@ -32,6 +32,9 @@ class SpareSegment:
 
     def make(self) -> None:
         with self._mutex:
+            if not self._is_asked_for:
+                # The writer did not wait, and its segment may still have the spare's name.
+                return
             try:
                 self._make()
             except OSError as error:

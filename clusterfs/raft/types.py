@@ -108,7 +108,7 @@ class Options:
     batch_entries: int = 1024
     # Per-follower limit on queued commands, including `consensus.COMMAND_COST_BYTES` for each.
     forwarded_bytes: int = 32 * 2**20
-    # A follower takes no more entries while its disk is this far behind.
+    # A node takes no more entries while its disk is this far behind.
     unsynced_bytes: int = 64 * 2**20
     # Maximum unacknowledged entries per follower.
     window_entries: int = 8192

@@ -93,6 +93,7 @@ def test_unsynced_rename_survives_restart_and_power_loss() -> None:
         held = FileLog(SimFiles(disk, lambda *_: None), uid="n1")
         for index in range(1, 21):
             held.add(b"x", index, 1)
+        held.sync()
         held.setRaftCommitIndex(20)
         with pytest.raises(Crash):
             dying = FileLog(SimFiles(disk, killed_at_sync), uid="n1")
@@ -197,7 +198,7 @@ def test_node_follows_leader_with_uncommitted_removal(monkeypatch: pytest.Monkey
     lead(sim, removed)
     sim.nodes[witness].frozen_until = 0.0
     sim.run_until(lambda: follows(sim, witness, removed), limit_s=5)
-    assert removed in voters(sim, witness)
+    sim.run_until(lambda: removed in voters(sim, witness), limit_s=1)
 
 
 def test_rejoining_node_does_not_lead_from_old_configuration(

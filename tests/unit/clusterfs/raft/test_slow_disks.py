@@ -5,7 +5,10 @@ from dataclasses import replace
 
 import pytest
 
+from clusterfs.raft.journal import FileLog
+
 from sim.raft.raft_sim import QUICK, Sim
+from sim.raft.sim_disk import SimDisk, SimFiles
 
 
 def settled(monkeypatch, seed=1, size=3, options=QUICK):
@@ -125,3 +128,69 @@ def test_the_log_continues_in_its_reserve_on_a_full_disk(monkeypatch):
     sim.heal()
     sim.require_nothing_lost()
     assert sum(name.startswith("log.reserve") for name in node.disk.names) == 4
+
+
+def stalled_follower(sim):
+    node = next(node for node in sim.nodes.values() if node.uid != sim.leader())
+    node.hangs_until = sim.now + 1000
+    return node
+
+
+def test_a_follower_that_loses_its_unsynced_entries_gets_a_whole_snapshot(monkeypatch):
+    sim = settled(monkeypatch)
+    node = stalled_follower(sim)
+    for number in range(260):
+        write(sim, sim.leader(), f"e{number}", limit_s=1)
+    sim.run(1)
+    sim.crash(node.uid, power=True)
+    node.hangs_until = 0
+    sim.run(0.5)
+    sim.boot(node.uid)
+    sim.run_until(lambda: node.consensus.raftLastApplied > 260, limit_s=5)
+
+
+def test_a_follower_without_room_is_only_probed(monkeypatch):
+    sim = settled(monkeypatch, options=replace(QUICK, unsynced_bytes=10_000, compact_entries=1000))
+    node = stalled_follower(sim)
+    for number in range(100):
+        write(sim, sim.leader(), f"{number} {'x' * 500}", limit_s=1)
+    sim.keeps_sent = True
+    sim.run(3)
+    sent = [uid for uid, _ in sim.nodes[sim.leader()].exchange.sent if uid == node.uid]
+    assert len(sent) <= 3 / QUICK.heartbeat_s + 2
+
+
+def test_a_leader_whose_writes_cannot_commit_refuses_more(monkeypatch):
+    sim = settled(monkeypatch, size=1, options=replace(QUICK, unsynced_bytes=10_000))
+    sim.nodes["n1"].hangs_until = sim.now + 1000
+    for number in range(100):
+        sim.propose("n1", f"{number} {'x' * 500}")
+        sim.step()
+    assert sim.nodes["n1"].consensus.log.unsynced_bytes < 12_000
+
+
+def test_a_requested_hand_over_does_not_wait_for_idle_disks(monkeypatch):
+    sim = settled(monkeypatch)
+    slow_down(sim, 0.8)
+    old = sim.leader()
+    for number in range(20):
+        sim.propose(old, f"e{number}")
+        sim.run(0.4)
+        if number > 2 and sim.nodes[old].consensus.role() == "leader":
+            sim._guarded(sim.nodes[old], sim.nodes[old].consensus.hand_over)
+    assert len(set(sim.checks.leaders.values())) > 1
+
+
+def test_a_late_preallocation_leaves_the_segment_that_is_being_written():
+    disk = SimDisk()
+    late = []
+
+    def preallocate_late(operation, _name, is_done):
+        while operation == "rename" and not is_done and late:
+            late.pop()()
+
+    log = FileLog(SimFiles(disk, preallocate_late), uid="n1", segment_bytes=1024, spawn=late.append)
+    for index in (1, 2):
+        log.add(bytes(600), index, 1)
+        log.sync()
+    assert FileLog(SimFiles(disk, lambda *_: None), uid="n1").last_index == 2
