@@ -107,6 +107,8 @@ DATACENTER = OptionFile(
     Option("mac_prefix", "string", "The start of generated MAC addresses.", label="MAC prefix", default="BC:24:11",
            pattern=r"(?i)[0-9A-F][02468ACE](:[0-9A-F]{2}){0,3}(:[0-9A-F]?)?",
            hint="the start of a unicast address, such as 02:AA:BB"),
+    Option("qm-scope", "string", "The guests that qm and pct act on. New clusters have node, as in Proxmox VE.",
+           label="Scope of qm and pct", default="cluster", choices=("node", "cluster")),
     _tags("registered-tags", "string", "Tags that need Sys.Modify on / to add or remove.", label="Registered tags"),
     Option("user-tag-access", "properties", "Tags that users without Sys.Modify on / may add or remove.",
            label="User tags", properties=(
