@@ -105,7 +105,7 @@ class Conditions:
         for text in ("first", "second", "third"):
             victim.run(["kvorum", "store", "put", "dated"], stdin=text)
         versions = self._cli(victim, "store", "log", "dated")
-        self._cli(victim, "user", "create", user)
+        victim.run(["kvorum", "user", "create", user])
         victim.faults.shift_clock(YEAR_S)
         assert int(victim.run(["date", "+%s"]).stdout) > time.time() + YEAR_S - 60, "the clock did not jump"
         self._endure(30 / self._share, self._lab.nodes)
