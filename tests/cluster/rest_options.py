@@ -73,6 +73,9 @@ def test_every_storage_type_takes_every_option(lab, rest, way):
             }
             first = {key: values.pop(key) for key, one in schema.options.items() if one.required or one.fixed}
             first["disable"] = values.pop("disable")
+            # A changed restic password must open the repository, also on a disabled storage.
+            if type_ == "restic":
+                first["password"] = values.pop("password")
             if way == "rest":
                 api.storage.post(storage=name, type=type_, **first)
                 api.storage(name).put(**values)
@@ -80,9 +83,8 @@ def test_every_storage_type_takes_every_option(lab, rest, way):
                 kvorum(lab, "storage", "add", name, "--type", type_, *map("=".join, first.items()))
                 kvorum(lab, "storage", "set", name, *map("=".join, values.items()))
             for key in schema.secrets:
-                assert (
-                    values.pop(key).encode() in client.store.get(secret_path(Section.of(type_, name, {}), key)).content
-                )
+                secret = (first if key in first else values).pop(key)
+                assert secret.encode() in client.store.get(secret_path(Section.of(type_, name, {}), key)).content
             row = {key: str(value) for key, value in api.storage(name).get().items() if key != "digest"}
             assert row == {**first, **values, "storage": name, "type": type_}
             api.storage(name).delete()

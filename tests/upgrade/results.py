@@ -72,6 +72,7 @@ ANSWERS = {
     "GetNodeOptions": {"settings": {"acme": "domains=a.example", "description": "x", "startall-onboot-delay": "5"}},
     "ListMigrationTargets": {"obstacles": {"n2": "x", "n3": "x", "n4": ""}, "local_volumes": [{"key": "scsi0"}]},
     "ListBackupJobs": {"jobs": [{"id": "nightly", "options": JOB, "vmids": [100]}]},
+    "RunBackupJob": {"tasks": [UPID]},
     "GetNetwork": {"interfaces": [{"name": name, "settings": MANUAL | one} for name, one in INTERFACES.items()]},
 }
 FAILED_CHECKS = {
