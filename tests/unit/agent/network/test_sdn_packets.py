@@ -34,7 +34,7 @@ class Node(Controller):
 
     def __init__(self):
         self.files = Files()
-        identity = SimpleNamespace(name="n1", address=NODE)
+        identity = SimpleNamespace(name="n1", address=NODE, witness=False)
         super().__init__(SimpleNamespace(paths=Paths(), require_identity=lambda: identity), self.files)
         machine("router", "eth1", f"{ROUTER}/24", f"{ROUTER6}/64")
         sh(f"""ip link add vmbr0 up type bridge; ip link set eth1 master vmbr0 up
