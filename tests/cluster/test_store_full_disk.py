@@ -16,7 +16,7 @@ from cluster.store_daemons import Ca, Node, eventually, write
 
 @pytest.fixture
 async def node(tmp_path: Path) -> AsyncIterator[tuple[Node, SmallDisk]]:
-    with small_disk(tmp_path / "disk", size_mib=32) as disk:
+    with small_disk(tmp_path / "disk", size_mib=96) as disk:
         node = Node(disk.path, Ca(), "n1", f"127.{random.randint(64, 250)}.{random.randint(1, 250)}.1")
         try:
             node.start()
@@ -44,7 +44,8 @@ async def test_full_disk_rejects_writes_and_recovers(node: tuple[Node, SmallDisk
         while True:
             stream.write(bytes(4096))
     reported = ""
-    for number in range(40):
+    # The log uses up its reserve first, so this writes more than the reserve holds.
+    for number in range(120):
         reported = await errno_of(alone.mount / f"large{number}", random.randbytes(500_000))
         if reported:
             break

@@ -30,11 +30,13 @@ class Holder:
         self.stub: replica_pb2_grpc.ReplicaServiceAsyncStub = replica_pb2_grpc.ReplicaServiceStub(self.channel)
         self.follows = False
 
-    async def run(self, begin_s: float) -> None:
-        await asyncio.sleep(begin_s)
+    async def run(self, phase_s: float) -> None:
         acquired = await self.stub.AcquireLease(pb.AcquireLeaseRequest(uid=self.uid, terms=TERMS), timeout=5)
         clock = asyncio.get_running_loop().time
         while True:
+            if not self.follows:
+                # A fixed phase keeps the holders apart however long a call took.
+                await asyncio.sleep((phase_s - clock()) % PERIOD_S)
             sent_at = clock()
             renew = pb.RenewLeaseRequest(
                 uid=self.uid,
@@ -44,10 +46,11 @@ class Holder:
                 interval_ms=int(PERIOD_S * 1000) if self.follows else 0,
             )
             answer = await self.stub.RenewLease(renew, timeout=5)
-            assert self.follows or answer.next_in_ms == 0
+            assert renew.interval_ms or answer.next_in_ms == 0
             assert answer.next_in_ms <= PERIOD_S * 1000
-            next_at = sent_at + next_after_s(answer.next_in_ms / 1000, PERIOD_S)
-            await asyncio.sleep(max(0.0, next_at - clock()))
+            if self.follows:
+                next_at = sent_at + next_after_s(answer.next_in_ms / 1000, PERIOD_S)
+                await asyncio.sleep(max(0.0, next_at - clock()))
 
 
 @pytest.fixture

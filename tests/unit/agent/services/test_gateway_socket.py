@@ -50,13 +50,16 @@ def test_gateway_certificate_has_node_names_and_no_client_identity(ca: Certifica
         holder_of(certificate)
 
 
-def test_expiring_or_mismatched_certificate_needs_reissue(ca: CertificateAuthority) -> None:
+def test_expiring_or_mismatched_certificate_needs_reissue(ca: CertificateAuthority, monkeypatch) -> None:
     pem = gateway_socket.make(ca, IDENTITY, now=NOW)
     assert gateway_socket.is_good(pem, ca.certificate, IDENTITY, now=NOW)
     assert not gateway_socket.is_good(pem, ca.certificate, IDENTITY, now=NOW + datetime.timedelta(days=310))
-    # The clock was ahead at issue time and was corrected; or it is behind now.
+    # The clock was ahead at issue time and was corrected.
     early = gateway_socket.make(ca, IDENTITY, now=NOW + datetime.timedelta(days=5000))
     assert not gateway_socket.is_good(early, ca.certificate, IDENTITY, now=NOW)
+    # The clock is behind: it is older than the CA, or the other nodes disagree with it.
+    assert gateway_socket.is_good(pem, ca.certificate, IDENTITY, now=datetime.datetime.fromtimestamp(0, datetime.UTC))
+    monkeypatch.setattr(gateway_socket.cluster_time, "is_clock_trusted", lambda: False)
     assert gateway_socket.is_good(pem, ca.certificate, IDENTITY, now=NOW - datetime.timedelta(days=5000))
     moved = Identity(uid=IDENTITY.uid, name="n1", address="10.0.0.2", cluster_name="test")
     assert not gateway_socket.is_good(pem, ca.certificate, moved, now=NOW)
