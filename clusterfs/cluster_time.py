@@ -71,6 +71,6 @@ def boottime_s() -> float:
 
 
 def is_synchronized() -> bool:
-    """Return whether a time service has told the kernel that the clock is right. Setting the clock clears this."""
+    """Return whether the kernel reports the clock as synchronized. Setting the clock clears this."""
     # A zeroed request only reads the clock's state.
     return _LIBC.adjtimex(ctypes.create_string_buffer(_TIMEX_BYTES)) not in (-1, _TIME_ERROR)

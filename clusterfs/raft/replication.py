@@ -30,7 +30,7 @@ SLOW_LEADER_RATIO = 4
 
 @dataclass(slots=True)
 class _Acknowledgement:
-    """What a follower has received from the leader of `term`, and what it last told it."""
+    """What a follower has received from the leader of `term`, and its last reply."""
 
     leader: Node
     term: int

@@ -26,7 +26,7 @@ class Renewals:
     ) -> Done | int:
         """Return the result of `commit`, or the send time of an earlier renewal as soon as that is news.
 
-        `applied_ms` returns the send time of the newest applied renewal, or 0 if the holder must not be told.
+        `applied_ms` returns the send time of the newest applied renewal, or 0 if it must not be reported.
         """
         answer_at = time.monotonic() + deadline_s * _ANSWER_SHARE
         own = self._pool.submit(commit)

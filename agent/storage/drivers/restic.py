@@ -143,7 +143,7 @@ class ResticStorage(Annotations):
         await self.forget(lambda one: one.name == name, wait_s=20)
 
     async def forget(self, wanted: Callable[[Snapshot], bool], wait_s: float = _LOCK_WAIT_S) -> set[str]:
-        """Remove snapshots and return their names. They are selected anew after each wait for the repository."""
+        """Remove snapshots and return their names. They are selected again after each wait for the repository."""
 
         async def remove() -> set[str]:
             if not (chosen := {one.id: one.name for one in await self.snapshots() if wanted(one)}):
