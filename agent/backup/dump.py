@@ -103,6 +103,10 @@ class GuestBackup:
         if self._process and (how := await self._exit()) in (Exit.crashed, Exit.unknown):
             raise TaskFailed(f"{self._process.describe(how)}; {volid} is complete")
 
+    async def size(self, volid: Volid) -> int:
+        """Return the size of the written backup. Asking restic for it would take half a second."""
+        return self._tree.size_bytes if self._tree else await self.storages.size(volid)
+
     async def _exit(self, wait_s: float = 0.0) -> Exit | None:
         with suppress(KvorumError):
             return await self._process.exit(wait_s=wait_s) if self._process else None

@@ -201,9 +201,10 @@ class BackupRun:
             async with workspace(self.handle, options["tmpdir"]) as space:
                 notes = self._notes(file.display_name, str(file.vmid))
                 log.creating(env["TARGET"])
-                await GuestBackup(host, storages, space, file, options, hook).write(volid, notes)
+                backup = GuestBackup(host, storages, space, file, options, hook)
+                await backup.write(volid, notes)
             with suppress(KvorumError):
-                log.written(await storages.size(volid))
+                log.written(await backup.size(volid))
 
         try:
             await hook("backup-start")

@@ -126,7 +126,8 @@ async def write(
     def enter(command: Stage) -> Stage:
         return with_priority(_in_tree(space, root, {one.key: one.path for one in volumes}, command), options)
 
-    summary = await new.store(enter, arguments, parent=parent, facts={"size": size_bytes})
+    new.size_bytes = size_bytes
+    summary = await new.store(enter, arguments, parent=parent, facts={})
     space.handle.log(
         f"read {summary['files_new'] + summary['files_changed']} files, {summary['files_unmodified']} unchanged"
     )

@@ -118,7 +118,7 @@ def write_files(directory: Path, files: Mapping[str, bytes], manifest: layout.Ma
         (directory / name).write_bytes(content)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class NewTree:
     """A backup to be written."""
 
@@ -129,6 +129,8 @@ class NewTree:
     notes: str
     # Returns those of the backups that are damaged or suspect.
     distrusted: Callable[[Sequence[Volid]], Awaitable[Collection[Volid]]]
+    # Set by the writer before `store`, which keeps it as a tag.
+    size_bytes: int = 0
 
     def make_root(self) -> Path:
         """Create the directory to back up, which has the backup's name."""
@@ -163,6 +165,7 @@ class NewTree:
         """Run restic inside `guard`. Without `parent` it reads every file. A snapshot saved despite an error is removed."""
         options = [*arguments, f"--parent={parent.snapshot.id}" if parent else "--force"]
         protected = self.options.flag("protected")
+        facts = {"size": self.size_bytes, **facts}
         with storing(self.space, self.volid):
             try:
                 async with locking(self.space.handle, self.driver):

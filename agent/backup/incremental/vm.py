@@ -116,7 +116,8 @@ async def write(
                 raise CommandFailed(f"restic stored {stored} of {count} files, or skipped some that had changed")
             return summary
 
-        facts = {"size": total, _BITMAP: tracking.token if tracking else ""}
+        new.size_bytes = total
+        facts = {_BITMAP: tracking.token if tracking else ""}
         await new.store(enter, ["--ignore-inode"], parent=parent if dirty else None, facts=facts, guard=guard)
 
 

@@ -90,16 +90,20 @@ class ResticStorage(Annotations):
     async def status(self) -> Status:
         """Return the repository's space. Raises if it exists and cannot be opened."""
         space = await self._space()
-        settings = await self.command()
         checked, until_s, problem = self.environment.access_checks.get(self.options.id, (None, 0.0, ""))
-        if checked != (key := (settings, await self._known_id())) or time.monotonic() > until_s:
-            problem = await self._why_closed()
-            until_s = time.monotonic() + (_NOT_OPENED_S if problem else _OPENED_S)
-            self.environment.access_checks[self.options.id] = (key, until_s, problem)
+        if checked != (key := await self._access_key()) or time.monotonic() > until_s:
+            self._note_access(key, problem := await self._why_closed())
         if problem:
             remedy = "use the repository's password; to change that, run 'kvorum storage change-password'"
             raise CommandFailed(problem, remedy=remedy if "wrong password" in problem else "check its settings")
         return space
+
+    async def _access_key(self) -> tuple[Stage, str]:
+        return await self.command(), await self._known_id()
+
+    def _note_access(self, key: tuple[Stage, str], problem: str) -> None:
+        until_s = time.monotonic() + (_NOT_OPENED_S if problem else _OPENED_S)
+        self.environment.access_checks[self.options.id] = (key, until_s, problem)
 
     async def _why_closed(self) -> str:
         try:
@@ -172,7 +176,8 @@ class ResticStorage(Annotations):
 
         With `like`, a new repository splits files as that one does, so that copies and direct backups share data.
         """
-        if not await self._known_id():
+        settings, known_id = await self._access_key()
+        if not known_id:
             async with self.environment.cluster_lock(f"storage-{self.options.id}"):
                 if (found := await self._repository_id()) is None:
                     await self._space()
@@ -181,8 +186,9 @@ class ResticStorage(Annotations):
                 known = await self.environment.read_secret(path := secret_path(self.section, "repository-id")) or b""
                 line = f"{found} {self._host}".strip().encode()
                 await self.environment.write_secret(path, b"\n".join([*known.splitlines(), line, b""]))
-        elif await self._repository_id() != await self._known_id():
+        elif (found := await self._repository_id()) != known_id:
             raise self._absent("is a different repository than before")
+        self._note_access((settings, found or ""), "")
         await self._make_reserve()
 
     async def _make_reserve(self) -> None:
