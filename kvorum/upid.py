@@ -46,6 +46,7 @@ WORKER_TYPES = frozenset(
         *(f"acme{verb}" for verb in ("register", "update", "deactivate", "newcert", "renew", "revoke")),
         *("startall", "stopall", "suspendall", "migrateall"),
         *("lvmcreate", "lvmthincreate", "zfscreate", "dircreate"),
+        *("lvmremove", "lvmthinremove", "zfsremove", "dirremove", "wipedisk", "diskreplace", "zfsinstall"),
     }
 )
 

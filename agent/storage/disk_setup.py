@@ -1,13 +1,17 @@
-"""Pure planning of the commands that turn empty disks into a storage."""
+"""Pure planning of the commands that turn empty disks into a storage, and of those that remove one."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from kvorum.config import Section
 from kvorum.config.options import Option
 from kvorum.config.options.values import stored_value
 from kvorum.errors import InvalidInput
 from kvorum.ids import parse_storage_id
+
+from .host_pools import HostPool
+from .mounts import Mount
 
 _MINIMUM_DISKS = {"single": 1, "mirror": 2, "raid10": 4, "raidz": 3, "raidz2": 4, "raidz3": 5}
 # By type: the choices of each option.
@@ -83,3 +87,39 @@ def _directory(name: str, device: str, filesystem: str, uuid: str) -> SetupPlan:
         {"path": path, "is_mountpoint": "1"},
         (Path(f"/etc/systemd/system/mnt-pve-{escaped}.mount"), unit),
     )
+
+
+def plan_removal(pool: HostPool, *, with_group: bool) -> list[list[str]]:
+    """Return the commands that destroy a pool. `with_group` includes a thin pool's volume group."""
+    if pool.type == "zfs":
+        return [["zpool", "destroy", pool.name]]
+    if pool.type == "directory":
+        unit = Path(pool.unit_file).name
+        # Unlike `disable --now`, `stop` fails while the directory is in use.
+        return [["systemctl", "stop", unit], ["systemctl", "disable", unit], ["rm", "--", pool.unit_file]]
+    if pool.type == "lvm" or with_group:
+        return [["vgremove", "--yes", pool.volume_group or pool.name]]
+    return [["lvremove", "--yes", f"{pool.volume_group}/{pool.name}"]]
+
+
+def pool_paths(pool: HostPool, mounted: Iterable[Mount]) -> list[str]:
+    """Return the directories through which a pool's data is reached."""
+    if pool.type == "zfs":
+        own = (one for one in mounted if one.type == "zfs" and one.source.partition("/")[0] == pool.name)
+        return [f"/dev/zvol/{pool.name}", *(str(one.target) for one in own)]
+    return {"directory": [pool.name], "lvm": [f"/dev/{pool.name}"]}.get(pool.type, [])
+
+
+def storages_on(pool: HostPool, sections: Iterable[Section], node: str, mounted: Iterable[Mount]) -> list[Section]:
+    """Return the storages of `node` whose data is in one of its pools."""
+    paths = pool_paths(pool, mounted)
+
+    def is_on_pool(section: Section) -> bool:
+        if section.type in ("lvm", "lvmthin"):
+            names = section.get("vgname"), section.get("thinpool")
+            return (pool.type, pool.name) == ("lvm", names[0]) or (pool.volume_group, pool.name) == names
+        if section.type == "zfspool":
+            return pool.type == "zfs" and (section.get("pool") or "").partition("/")[0] == pool.name
+        return any(Path(section.get("path") or "").is_relative_to(path) for path in paths)
+
+    return [one for one in sections if node in (one.get_list("nodes") or [node]) and is_on_pool(one)]

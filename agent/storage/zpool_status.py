@@ -25,8 +25,8 @@ class Device:
     children: list["Device"] = field(default_factory=list)
 
 
-async def read_status(pool: str) -> tuple[dict[str, str], list[Device]]:
-    """Return a pool's report as `parse_status` does. Raises NotFound."""
+async def read_status(pool: str, *, guids: bool = False) -> tuple[dict[str, str], list[Device]]:
+    """Return a pool's report as `parse_status` does. `guids` replaces the devices' names. Raises NotFound."""
     if not re.fullmatch(r"[A-Za-z][A-Za-z0-9_.:-]{0,254}", pool):
         raise InvalidInput(f"invalid ZFS pool name {pool[:40]!r}", field="name")
     missing = NotFound(f"ZFS pool '{pool}' does not exist on this node", remedy="see 'kvorum storage pools'")
@@ -34,7 +34,7 @@ async def read_status(pool: str) -> tuple[dict[str, str], list[Device]]:
         raise missing
     try:
         # Without -p, a count of 1500 errors is printed as 1.46K.
-        output = await run(["zpool", "status", "-P", "-p", pool], timeout_s=TIMEOUT_S)
+        output = await run(["zpool", "status", "-g" if guids else "-P", "-p", pool], timeout_s=TIMEOUT_S)
     except CommandFailed as error:
         if "no such pool" in error.message:
             raise missing from error

@@ -63,6 +63,30 @@ class StorageApi:
         )
         return str(self._call(self._node.InitializeDisks, request).task)
 
+    def smart_report(self, disk: str, *, node: str = "") -> node_pb.GetSmartReportResponse:
+        return self._call(self._node.GetSmartReport, node_pb.GetSmartReportRequest(node=node, disk=disk))
+
+    def wipe_disk(self, disk: str, *, node: str = "") -> str:
+        """Erase a disk or partition that nothing uses. Return the task's UPID."""
+        return str(self._call(self._node.WipeDisk, node_pb.WipeDiskRequest(node=node, disk=disk)).task)
+
+    def replace_disk(self, disk: str, *, old: str = "", pool: str = "", node: str = "") -> str:
+        """Put an empty disk into the system mirror or a ZFS pool. Return the task's UPID."""
+        request = node_pb.ReplaceDiskRequest(node=node, disk=disk, old=old, pool=pool)
+        return str(self._call(self._node.ReplaceDisk, request).task)
+
+    def remove_pool(self, name: str, kind: str, *, wipe: bool = False, node: str = "") -> str:
+        """Destroy a pool and remove its storages from the node. A thin pool is GROUP/POOL. Return the task's UPID."""
+        group, _, name = name.removeprefix("/mnt/pve/").rpartition("/")
+        request = node_pb.DeleteHostPoolRequest(
+            node=node, type=kind, name=name, volume_group=group, cleanup_config=True, cleanup_disks=wipe
+        )
+        return str(self._call(self._node.DeleteHostPool, request).task)
+
+    def install_zfs(self, *, password: str = "", node: str = "") -> str:
+        """Install ZFS. With Secure Boot, `password` confirms its key at the next boot. Return the task's UPID."""
+        return str(self._call(self._node.InstallZfs, node_pb.InstallZfsRequest(node=node, password=password)).task)
+
     def orphans(self, name: str, *, node: str = "") -> list[Volume]:
         """List the guest volumes on a storage that no guest refers to."""
         request = node_pb.ListOrphanedVolumesRequest(node=node, storage=name)

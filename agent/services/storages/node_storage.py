@@ -6,20 +6,25 @@ import asyncio
 import uuid
 from contextlib import suppress
 from dataclasses import asdict
+from functools import partial
+from pathlib import Path
 from typing import Any
 
+from agent.datacenter import disk_upkeep
 from agent.datacenter.disk_storage import check_setup, set_up
 from agent.guests.volume_access import orphaned_volumes
 from agent.services.idempotency import idempotent
 from agent.services.node_rpc import NodeRpcService, on_node
 from agent.services.registry import Registry
 from agent.services.storages.volume import volume_message
-from agent.storage import host_disks
+from agent.storage import host_disks, system_mirror, zfs_upkeep
 from agent.storage.disk_setup import plan_setup
 from agent.storage.host_pools import list_pools
+from agent.storage.mirror_plan import disk_states
 from agent.storage.scan import scan
 from agent.storage.zpool_status import read_status
 from kvorum.errors import KvorumError
+from kvorum.upid import subject_of
 from kvorum.v1 import node_storage_pb2 as pb
 from kvorum.v1 import node_storage_pb2_grpc as rpc
 
@@ -42,13 +47,17 @@ class NodeStorageService(NodeRpcService, rpc.NodeStorageServiceServicer):
 
     @on_node
     async def ListHostDisks(self, request: pb.ListHostDisksRequest, context: Any) -> pb.ListHostDisksResponse:
+        mirror = disk_states(await asyncio.to_thread(system_mirror.read))
+
         async def message(disk: host_disks.HostDisk) -> pb.HostDisk:
-            health = "UNKNOWN"
+            smart = host_disks.Smart()
             if not request.skip_smart and not disk.parent:
                 # GetSmartReport gives the reason.
                 with suppress(KvorumError):
-                    health, _ = await host_disks.smart_report(disk)
-            return pb.HostDisk(**asdict(disk), health=health)
+                    smart = await host_disks.smart_report(disk)
+            return pb.HostDisk(
+                **asdict(disk), health=smart.health, wear_percent=smart.wear_percent, mirror=mirror.get(disk.path, "")
+            )
 
         disks = [disk for disk in await host_disks.list_disks() if request.include_partitions or not disk.parent]
         return pb.ListHostDisksResponse(disks=await asyncio.gather(*map(message, disks)))
@@ -64,8 +73,8 @@ class NodeStorageService(NodeRpcService, rpc.NodeStorageServiceServicer):
 
     @on_node
     async def GetSmartReport(self, request: pb.GetSmartReportRequest, context: Any) -> pb.GetSmartReportResponse:
-        health, text = await host_disks.smart_report(await host_disks.find_disk(request.disk))
-        return pb.GetSmartReportResponse(health=health, text="" if request.health_only else text)
+        smart = await host_disks.smart_report(await host_disks.find_disk(request.disk))
+        return pb.GetSmartReportResponse(health=smart.health, text="" if request.health_only else smart.text)
 
     @idempotent
     @on_node
@@ -80,6 +89,47 @@ class NodeStorageService(NodeRpcService, rpc.NodeStorageServiceServicer):
         return pb.InitializeDisksResponse(
             task=self.start_task(kind, request.storage, lambda handle: set_up(self._host, handle, plan, disks, added))
         )
+
+    @idempotent
+    @on_node
+    async def WipeDisk(self, request: pb.WipeDiskRequest, context: Any) -> pb.WipeDiskResponse:
+        disk = await host_disks.find_disk(request.disk)
+        await disk_upkeep.check_wipe(self._host, disk)
+        task = self.start_task(
+            "wipedisk", Path(disk.path).name, lambda handle: disk_upkeep.wipe(self._host, handle, disk)
+        )
+        return pb.WipeDiskResponse(task=task)
+
+    @idempotent
+    @on_node
+    async def DeleteHostPool(self, request: pb.DeleteHostPoolRequest, context: Any) -> pb.DeleteHostPoolResponse:
+        removal = disk_upkeep.Removal(
+            request.type, request.name, request.volume_group, request.cleanup_config, request.cleanup_disks
+        )
+        await disk_upkeep.check_removal(self._host, removal)
+        kind = "dirremove" if request.type == "directory" else f"{request.type}remove"
+        subject = subject_of("-".join(filter(None, (request.volume_group, request.name))))
+        task = self.start_task(kind, subject, lambda handle: disk_upkeep.remove_pool(self._host, handle, removal))
+        return pb.DeleteHostPoolResponse(task=task)
+
+    @idempotent
+    @on_node
+    async def ReplaceDisk(self, request: pb.ReplaceDiskRequest, context: Any) -> pb.ReplaceDiskResponse:
+        disk = await host_disks.find_disk(request.disk)
+        if request.pool:
+            await disk_upkeep.check_zfs_replacement(self._host, request.pool, disk, request.old)
+            work = partial(disk_upkeep.replace_in_zfs, self._host, pool=request.pool, disk=disk, old=request.old)
+        else:
+            await disk_upkeep.check_mirror_replacement(self._host, disk, request.old)
+            work = partial(disk_upkeep.replace_in_mirror, self._host, disk=disk, old=request.old)
+        return pb.ReplaceDiskResponse(task=self.start_task("diskreplace", Path(disk.path).name, work))
+
+    @idempotent
+    @on_node
+    async def InstallZfs(self, request: pb.InstallZfsRequest, context: Any) -> pb.InstallZfsResponse:
+        await zfs_upkeep.check_installation(request.password)
+        task = self.start_task("zfsinstall", "", lambda handle: zfs_upkeep.install(handle, request.password))
+        return pb.InstallZfsResponse(task=task)
 
     @on_node
     async def ListOrphanedVolumes(

@@ -65,6 +65,36 @@ def _create(type_: str, what: str, **options: Schema) -> Operation:
     )
 
 
+def _remove(type_: str, what: str, **more: Schema) -> Operation:
+    async def handle(call: Call) -> Value:
+        request = pb.DeleteHostPoolRequest(
+            node=node_resource(call.text("node")),
+            type=type_,
+            name=call.text("name"),
+            volume_group=call.text("volume-group"),
+            cleanup_config=call.flag("cleanup-config"),
+            cleanup_disks=call.flag("cleanup-disks"),
+        )
+        return (await call.agent.ask(request)).task
+
+    return Operation(
+        method="DELETE",
+        path=f"/nodes/{{node}}/disks/{type_}/{{name}}",
+        summary=f"Destroy {what}",
+        handler=handle,
+        rpc="NodeStorageService/DeleteHostPool",
+        parameters={
+            **NODE_PATH,
+            "name": text(max_length=255),
+            "cleanup-config": flag("Also remove its storages from this node", default=False),
+            "cleanup-disks": flag("Also wipe its disks", default=False),
+            **more,
+        },
+        result=TASK,
+        place=HandlingNode.named,
+    )
+
+
 async def _list_disks(call: Call) -> Value:
     request = pb.ListHostDisksRequest(
         node=node_resource(call.text("node")),
@@ -76,7 +106,13 @@ async def _list_disks(call: Call) -> Value:
 
 
 def _disk_row(disk: pb.HostDisk) -> Value:
-    known = {"model": disk.model, "serial": disk.serial, "used": disk.usage, "parent": disk.parent}
+    known = {
+        "model": disk.model,
+        "serial": disk.serial,
+        "used": disk.usage,
+        "parent": disk.parent,
+        "mirror": disk.mirror,
+    }
     return {
         "devpath": disk.path,
         "size": disk.size_bytes,
@@ -84,6 +120,7 @@ def _disk_row(disk: pb.HostDisk) -> Value:
         "gpt": int(disk.gpt),
         "mounted": int(disk.mounted),
         "health": disk.health,
+        **({"wearout": max(100 - disk.wear_percent, 0)} if disk.HasField("wear_percent") else {}),
         "osdid": -1,
         "osdid-list": [],
         **{key: value for key, value in known.items() if value},
@@ -172,9 +209,10 @@ _DISK = record(
         "gpt": flag(),
         "mounted": flag(),
         "health": text(),
+        "wearout": integer("Percentage of an SSD's life that is left", optional=True),
         "osdid": integer(),
         "osdid-list": many(integer()),
-        **dict.fromkeys(("model", "serial", "used", "parent"), _OPTIONAL),
+        **dict.fromkeys(("model", "serial", "used", "parent", "mirror"), _OPTIONAL),
     }
 )
 
@@ -211,6 +249,38 @@ OPERATIONS = (
         raidlevel=text("single, mirror, raid10, raidz, raidz2 or raidz3"),
         ashift=integer(default=12, minimum=9, maximum=16),
         compression=text(default="on"),
+    ),
+    _remove("lvm", "a volume group"),
+    _remove("lvmthin", "a thin pool", **{"volume-group": text(max_length=255)}),
+    _remove("directory", "a mounted directory"),
+    _remove("zfs", "a ZFS pool"),
+    rpc_operation(
+        "PUT",
+        "/nodes/{node}/disks/wipedisk",
+        "NodeStorageService/WipeDisk",
+        "Wipe a disk or partition",
+        parameters={"disk": text()},
+        result=TASK,
+    ),
+    rpc_operation(
+        "POST",
+        "/nodes/{node}/disks/replace",
+        "NodeStorageService/ReplaceDisk",
+        "Replace a disk of the system mirror or of a ZFS pool",
+        parameters={
+            "disk": text("The new, empty disk"),
+            "old": text("The device to take out. Default: the one that has failed", optional=True),
+            "pool": text("A ZFS pool. Default: the system mirror", optional=True),
+        },
+        result=TASK,
+    ),
+    rpc_operation(
+        "POST",
+        "/nodes/{node}/disks/install-zfs",
+        "NodeStorageService/InstallZfs",
+        "Install ZFS",
+        parameters={"password": text("Confirms the key's enrolment under Secure Boot", optional=True)},
+        result=TASK,
     ),
     Operation(
         method="GET",

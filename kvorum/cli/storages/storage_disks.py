@@ -51,9 +51,16 @@ def disks(session: Session, node: str, output: str) -> None:
       kvorum storage disks --node n2
     """
     found = session.client.storages.disks(node=node)
-    columns = ("path", "type", "usage", "health", "model", "serial")
-    rows = ({"size gib": one.size_bytes / GIB, **{name: getattr(one, name) for name in columns}} for one in found)
-    print_result(output, found, rows=rows, columns=(*columns, "size gib"))
+    columns = ("path", "type", "usage", "health", "model", "serial", "mirror")
+    rows = (
+        {
+            "size gib": one.size_bytes / GIB,
+            "wear": f"{one.wear_percent}%" if one.HasField("wear_percent") else "",
+            **{name: getattr(one, name) for name in columns},
+        }
+        for one in found
+    )
+    print_result(output, found, rows=rows, columns=(*columns, "wear", "size gib"))
 
 
 @click.command()
