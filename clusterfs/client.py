@@ -16,6 +16,7 @@ import grpc.aio
 
 from clusterfs.listing import Listing as Listing  # noqa: PLC0414 - re-exported
 from clusterfs.listing import ListingCopy
+from kvorum._internal import dry_run
 from kvorum._internal.timeouts import WRITE_TIMEOUT_S
 from kvorum.errors import KvorumError, Unreachable
 from kvorum.node import CLUSTERFS_SOCKET
@@ -428,6 +429,7 @@ class StoreClient:
         author: str = "",
         source: str = "",
     ) -> _Response:
+        dry_run.stop_before(request)
         names = self._metadata(author, source)
         await self._wait_for_daemon(min(deadline_s, CONNECT_TIMEOUT_S))
         try:

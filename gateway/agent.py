@@ -13,6 +13,7 @@ import grpc.aio
 
 from gateway.credentials import Credential
 from kvorum import logs, tracing
+from kvorum._internal import dry_run
 from kvorum._internal.calls import Request, Response, rpc_of
 from kvorum.rpc import IDEMPOTENCY_KEY, RESPONSE_MAX_BYTES, from_rpc_error
 from kvorum.streaming import send_stream
@@ -112,6 +113,8 @@ class Agent:
     async def ask(self, request: Request[Response], *, timeout_s: float = TIMEOUT_S) -> Response:
         """Call the unary RPC that takes `request`. Raises KvorumError."""
         try:
+            if dry_run.is_stopped_by(request):
+                await dry_run.pass_on(self._link.channel, request, self._metadata, timeout_s)
             method = self._link.method(type(request))
             response: Response = await method(request, timeout=timeout_s, metadata=self._metadata)
             return response

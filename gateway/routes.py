@@ -15,6 +15,7 @@ from gateway.schema import Value, many, record, text
 
 from . import handlers
 from .client_errors import with_client_errors
+from .dry_run import with_dry_run
 from .task_wait import with_task_wait
 from .unsupported_parameters import with_unsupported_parameters
 
@@ -61,7 +62,7 @@ def _collect() -> tuple[Operation, ...]:
     rows = [row for row in rows if not (row.is_empty and (row.method, row.path) in implemented)]
     router = Router(rows)
     indexes = (_index(path, keys.get(path, "name"), router.children(path)) for path in _index_paths(rows))
-    rows = [with_task_wait(with_client_errors(with_unsupported_parameters(row))) for row in rows]
+    rows = [with_task_wait(with_dry_run(with_client_errors(with_unsupported_parameters(row)))) for row in rows]
     return (*map(with_local_node, rows), *indexes)
 
 

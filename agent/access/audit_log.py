@@ -35,6 +35,8 @@ FIELDS_MAX = 40
 # How long a call waits for the write. A slower write completes in the background, in order.
 WRITE_S = 5.0
 
+# The field that holds the UPID of the task that a call started.
+TASK_KEY = "started-task"
 # Fields that a handler adds to the record of its call.
 notes: ContextVar[dict[str, str]] = ContextVar("audit_notes")
 
@@ -243,3 +245,10 @@ def _short(value: object) -> str:
 def note_change(text: str) -> None:
     """Add what the current call changes to its record, for a request that identifies it only by position."""
     notes.get({})["change"] = text[:VALUE_MAX]
+
+
+def note_task(response: object) -> None:
+    """Add the task that the current call has started to its record."""
+    upid = getattr(response, "task", "") or getattr(response, "upid", "")
+    if isinstance(upid, str) and upid.startswith("UPID:"):
+        notes.get({})[TASK_KEY] = upid

@@ -7,13 +7,13 @@ policy denies.
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
 from typing import Any
 
 import grpc
 
-from agent.access.audit_log import is_recorded, notes
+from agent.access.audit_log import is_recorded, note_task, notes
 from agent.access.authn.login import Authenticator
 from agent.access.authz.authorizer import serve_with
 from agent.access.authz.policy import POLICY, need_of, require, require_setup_method
@@ -21,6 +21,7 @@ from agent.access.authz.requirements import Principal
 from agent.access.caller import AUTHORIZATION_KEY, CLIENT_KEY, Caller, CallerKind, current_caller, serve_as, with_claims
 from agent.tasks import unused_parameters
 from kvorum import logs, tracing
+from kvorum._internal import dry_run
 from kvorum.errors import KvorumError, PermissionDenied
 from kvorum.rpc import UNUSED_PARAMETERS_KEY, from_rpc_error, to_status
 
@@ -57,12 +58,30 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):
         handler_call_details: grpc.HandlerCallDetails,
     ) -> Any:
         method = handler_call_details.method
+        if method.rpartition("/")[2] in dry_run.METHODS and any(
+            key == dry_run.KEY for key, _ in handler_call_details.invocation_metadata or ()
+        ):
+            handler = await continuation(handler_call_details)
+            return handler and self._dry_run(method, handler)
         if method not in self._guards:
             handler = await continuation(handler_call_details)
             if handler is None:
                 return handler
             self._guards[method] = self._guard(method, handler)
         return self._guards[method]
+
+    def _dry_run(self, method: str, handler: Any) -> Any:
+        """Wrap a handler so that it stops before its first change, with an empty response."""
+
+        async def answer(data: bytes, context: Any) -> bytes:
+            request = handler.request_deserializer(data.removeprefix(dry_run.PREFIX))
+            async with self._guarded(method, request, context, is_audited=False):
+                dry_run.is_active.set(True)
+                with suppress(dry_run.Accepted):
+                    await handler.unary_unary(request, context)
+            return b""
+
+        return grpc.unary_unary_rpc_method_handler(answer)
 
     def _guard(self, method: str, handler: "grpc.RpcMethodHandler[Any, Any]") -> Any:
         """Wrap a handler with access checks and response filtering."""
@@ -78,6 +97,7 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):
                 subject, request = await _peek_first(request, context)
             async with self._guarded(method, subject, context) as principal:
                 response = await inner(request, context)
+                note_task(response)
                 if principal is not None and prune is not None:
                     prune(response, principal)
                 return response
@@ -108,7 +128,9 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):
         )
 
     @asynccontextmanager
-    async def _guarded(self, method: str, request: Any, context: Any) -> AsyncIterator[Principal | None]:
+    async def _guarded(
+        self, method: str, request: Any, context: Any, *, is_audited: bool = True
+    ) -> AsyncIterator[Principal | None]:
         """Authorize and audit the call, and convert any error to a gRPC status.
 
         Yields the permissions to filter responses by, or None if the caller may see everything.
@@ -122,7 +144,7 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):
                 principal = await self._admit(caller, method, request)
                 serve_as(caller)
                 serve_with(self._access)
-                async with self._recorded(caller, method, request):
+                async with self._recorded(caller, method, request) if is_audited else nullcontext():
                     yield principal
             except (grpc.aio.AbortError, asyncio.CancelledError, GeneratorExit):
                 raise

@@ -14,6 +14,7 @@ from agent.access.caller import current_caller, forwarded
 from agent.context import AgentContext
 from agent.rpc.errors import unreachable
 from agent.tasks import unused_parameters
+from kvorum._internal import dry_run
 from kvorum._internal.calls import Request, Response, rpc_of
 from kvorum.errors import KvorumError, NotFound, Refused
 from kvorum.ids import NodeName, parse_node_resource
@@ -71,6 +72,8 @@ class Forwarding:
         """Call another agent and return its response or raise its error. Raises Unreachable on timeout."""
         try:
             channel = await self._context.peers.reach(node)
+            if dry_run.is_stopped_by(request):
+                await dry_run.pass_on(channel, request, forwarded(), timeout_s)
             unused = [(UNUSED_PARAMETERS_KEY, names)] if (names := unused_parameters.get()) else []
             response: Response = await _method(channel, type(request))(
                 request, timeout=timeout_s, metadata=(*forwarded(), *forwarded_key(), *unused)

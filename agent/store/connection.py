@@ -11,6 +11,7 @@ from typing import Any
 
 import grpc
 
+from kvorum._internal import dry_run
 from kvorum._internal.timeouts import WRITE_TIMEOUT_S
 from kvorum.errors import NotFound, Unreachable
 from kvorum.rpc import from_rpc_error
@@ -64,6 +65,7 @@ class LocalClusterfs:
 
         Raises the error returned by clusterfs, or Unreachable if it is not running.
         """
+        dry_run.stop_before(request)
         metadata = ((AUTHOR_KEY, author or "agent"), (SOURCE_KEY, "agent"))
         await self._wait_for_connection(max_wait_s)
         try:

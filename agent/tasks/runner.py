@@ -17,6 +17,7 @@ import msgspec
 
 from clusterfs import cluster_time
 from kvorum import logs
+from kvorum._internal import dry_run
 from kvorum.errors import KvorumError, NotFound, Refused, Timeout
 from kvorum.ids import NodeName
 from kvorum.upid import WORKER_TYPES, Upid, subject_of
@@ -89,6 +90,7 @@ class TaskRunner:
         Characters in `subject` that are invalid in a UPID are replaced. `idempotency_key` is the request's idempotency key.
         """
         assert task_type in WORKER_TYPES, f"unknown task type {task_type}; see kvorum.upid"
+        dry_run.stop_before()
         if self._is_closing:
             raise Refused("the agent is shutting down", remedy="try again in a few seconds")
         now_s = time.time()

@@ -168,7 +168,7 @@ class Site:
             *(service(context, runtime) for service in (GuestService, DiskService, SnapshotService, VmService)),
             *(service(registry) for service in (BackupService, BackupJobService, CloneService, RealmSyncJobService)),
             TaskService(context),
-            AccessService(None, access, lambda: self.host.quotas),
+            AccessService(None, access, lambda: self.host.quotas, None),
             QuotaService(access, context, self.host),
         ]
         self.access, self.guests, self.context = access, services[0], context

@@ -21,6 +21,7 @@ from agent.rpc.errors import unreachable
 from agent.services.access import access_messages as messages
 from agent.services.access.access_admin import AccessAdmin
 from agent.services.registry import Registry
+from agent.tasks import TaskRunner
 from kvorum.config.user_cfg import parse_path
 from kvorum.errors import Refused, Unauthenticated
 from kvorum.ids import parse_node_resource
@@ -32,8 +33,11 @@ AUDIT_TIMEOUT_S = 10.0
 
 
 class AccessService(AccessAdmin):
-    def __init__(self, core: MembershipContext, access: Authenticator, quotas: Callable[[], Quotas]) -> None:
+    def __init__(
+        self, core: MembershipContext, access: Authenticator, quotas: Callable[[], Quotas], tasks: TaskRunner
+    ) -> None:
         super().__init__(access, quotas)
+        self._tasks = tasks
         self._core = core
         self._openid = OpenId(access)
 
@@ -134,7 +138,11 @@ class AccessService(AccessAdmin):
             raise Refused(
                 f"cannot read the audit log of {node}: {error}", remedy="check the disk of that node"
             ) from error
-        return pb.ListAuditRecordsResponse(records=[messages.audit_record(record) for record in found])
+        records = [messages.audit_record(record) for record in found]
+        for record in records:
+            if self._tasks.knows(record.task):
+                record.task_status = self._tasks.get(record.task).exit_status or "running"
+        return pb.ListAuditRecordsResponse(records=records)
 
     async def _ask_node(self, node: str, request: pb.ListAuditRecordsRequest) -> pb.ListAuditRecordsResponse:
         """Fetch audit records from another node. Each node stores its audit log locally."""
@@ -163,6 +171,5 @@ def _expiry_time(caller: Caller) -> Timestamp | None:
 
 
 def register(registry: Registry) -> None:
-    access_pb2_grpc.add_AccessServiceServicer_to_server(
-        AccessService(registry.core, registry.access, lambda: registry.guests.host.quotas), registry.server
-    )
+    service = AccessService(registry.core, registry.access, lambda: registry.guests.host.quotas, registry.context.tasks)
+    access_pb2_grpc.add_AccessServiceServicer_to_server(service, registry.server)

@@ -4,6 +4,7 @@ from collections.abc import Collection
 
 from google.protobuf.timestamp_pb2 import Timestamp
 
+from agent.access.audit_log import TASK_KEY
 from agent.access.authn.sessions import SessionActivity
 from agent.access.authn.tfa import Factors
 from agent.access.authn.tickets import session_began
@@ -84,6 +85,7 @@ def audit_record(record: Record) -> pb.AuditRecord:
         index_before=record.index_before,
         index_after=record.index_after,
         line=record.render().decode().rstrip(),
+        task=record.what.get(TASK_KEY, ""),
     )
 
 

@@ -55,7 +55,7 @@ def list_records(session: Session, node: str, last: int, output: str) -> None:
             "client": one.client,
             "method": one.method.rpartition("/")[2],
             "what": " ".join(f"{key}={value}" for key, value in sorted(one.what.items())),
-            "result": one.result,
+            "result": f"task: {one.task_status or 'started'}" if one.task else one.result,
         }
         for one in found
     )
