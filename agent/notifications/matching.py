@@ -4,6 +4,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 
+from kvorum._internal.notification_fields import FIELDS
 from kvorum.errors import InvalidInput
 
 from .calendar import parse_span
@@ -14,7 +15,7 @@ from .config import MATCHER, Entry, compile_pattern, read_field_rule
 class Notification:
     """A message to send.
 
-    `fields` is for matchers and templates, and includes `hostname` and `type` (task, node, fencing, store or test).
+    `fields` is for matchers and templates. It has `hostname`, `type` and perhaps others of `FIELDS`.
     """
 
     severity: str
@@ -57,6 +58,25 @@ def rule_error(entry: Entry) -> str:
     except InvalidInput as error:
         return error.message
     return ""
+
+
+def warnings(entries: Mapping[str, Entry], entry: Entry) -> list[str]:
+    """Return why an enabled target or matcher sends nothing, or less than its rules suggest."""
+    if not entry.is_enabled:
+        return []
+    enabled = {name: one for name, one in entries.items() if one.is_enabled}
+    if entry.kind != MATCHER:
+        is_used = any(entry.name in one.all("target") for one in enabled.values())
+        return [] if is_used else ["no enabled matcher sends to this target"]
+    found = [] if enabled.keys() & entry.all("target") else ["this matcher has no enabled target"]
+    if error := rule_error(entry):
+        return [*found, f"this matcher matches everything: {error}"]
+    for mode, name, wanted in map(read_field_rule, entry.all("match-field")):
+        if name not in FIELDS:
+            found.append(f"no notification has the field '{name}'; use {', '.join(FIELDS)}")
+        elif mode == "exact" and FIELDS[name] and (unknown := {*wanted.split(",")} - {*FIELDS[name]}):
+            found.append(f"no notification has {name}={min(unknown)}; use {', '.join(FIELDS[name])}")
+    return found
 
 
 def _results(matcher: Entry, notification: Notification, now: datetime) -> Iterable[bool]:

@@ -6,7 +6,9 @@ To protect secrets, errors omit URLs and message text, certificates are verified
 import asyncio
 import json
 import logging
+import os
 import smtplib
+import socket
 import ssl
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -132,7 +134,7 @@ def deliver(target: Entry, message: EmailMessage) -> None:
             f"the user name or password for {server} contains unsupported characters", remedy="use ASCII only"
         ) from None
     except (OSError, smtplib.SMTPException) as error:
-        raise Unreachable(f"cannot deliver the mail to {server}: {type(error).__name__}") from error
+        raise Unreachable(f"cannot deliver the mail to {server}: {_cause(error)}") from error
 
 
 async def _by_webhook(target: Entry, notification: Notification, _sender: Sender) -> None:
@@ -179,11 +181,27 @@ async def _request(method: str, url: str, *, headers: Mapping[str, str], body: b
         raise Refused("the target URL is invalid") from None
     except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
         # Omit the original error, which may include a URL that contains a secret.
-        raise Unreachable(f"cannot reach the target: {type(error).__name__}") from None
+        raise Unreachable(f"cannot reach the target: {_cause(getattr(error, 'os_error', error))}") from None
     if status >= 500 or status in (408, 429):
         raise Unreachable(f"the target returned HTTP {status}")
     if status >= 300:
         raise Refused(f"the target returned HTTP {status}", remedy="check its address, and its token or secrets")
+
+
+def _cause(error: BaseException) -> str:
+    """Describe a connection error without its text, which may quote an address or the server's response."""
+    match error:
+        case ssl.SSLCertVerificationError():
+            return "its certificate cannot be verified"
+        case ssl.SSLError():
+            return "the TLS handshake failed; check the port and the encryption"
+        case socket.gaierror():
+            return "its host name is unknown"
+        case TimeoutError():
+            return "it did not answer in time"
+        case OSError(errno=int(code)) if code > 0:
+            return os.strerror(code).lower()
+    return "it closed the connection or did not answer as expected; check the port and the encryption"
 
 
 def values_of(notification: Notification) -> dict[str, object]:

@@ -128,6 +128,16 @@ class Providers:
         return known.answer
 
 
+async def check_provider(realm: RealmConfig) -> None:
+    """Raise Unreachable unless the issuer URL leads to a provider. Only a login can test the client ID and secret."""
+    try:
+        await _metadata_of(realm)
+    except Unauthenticated:
+        raise Unreachable(
+            "the issuer URL has no OpenID configuration", remedy="copy the URL from the provider"
+        ) from None
+
+
 async def _metadata_of(realm: RealmConfig) -> Claims:
     """Fetch the discovery document and check its issuer. Raises Unreachable or Unauthenticated."""
     issuer = realm.options["issuer-url"]

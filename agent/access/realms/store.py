@@ -21,6 +21,7 @@ from . import config
 from .config import DOMAINS_CFG, Edit, RealmConfig, Realms, secret_path
 from .ldap import LdapRealm
 from .ldap_sync import SyncOptions, SyncResult, sync
+from .openid_provider import check_provider
 
 if TYPE_CHECKING:
     from agent.tasks import TaskHandle
@@ -41,8 +42,8 @@ class RealmStore:
     ) -> None:
         """Create a realm. `secret` is the bind password or OpenID client secret.
 
-        With `is_checked`, test the LDAP connection first. Raises AlreadyExists, InvalidInput or the errors of
-        `LdapRealm.read`.
+        With `is_checked`, test the connection to the directory or provider first. Raises AlreadyExists, InvalidInput or
+        the errors of `LdapRealm.read`.
         """
         await self._change(
             name, config.create(name, type_, options), secret, f"realms: create {name}", is_checked=is_checked
@@ -165,6 +166,8 @@ class RealmStore:
             planned = Realms.parse(edit(SectionConfig.load(content, DOMAINS_CFG)).to_bytes()).get(name)
             if planned.type in DIRECTORIES:
                 await self._ldap(planned, secret).check()
+            elif planned.type == "openid":
+                await check_provider(planned)
 
         def apply(content: bytes) -> tuple[None, bytes]:
             return None, edit(SectionConfig.load(content, DOMAINS_CFG)).to_bytes()

@@ -9,7 +9,7 @@ from typing import Any
 from agent.access.store_files import StoreFiles
 from agent.notifications import config
 from agent.notifications.config import PATH, SECRET_PATH, Entry
-from agent.notifications.matching import Notification
+from agent.notifications.matching import Notification, warnings
 from agent.notifications.transports import send
 from agent.notifications.watching import NotificationWatcher
 from agent.services.registry import Registry
@@ -34,6 +34,8 @@ class NotificationService(notification_pb2_grpc.NotificationServiceServicer):
         private, _ = await store_edit.load(self._files, SECRET_PATH)
         entries = config.parse(public, private)
         messages = [to_message(entries[name].without_secrets()) for name in sorted(entries)]
+        for message in messages:
+            message.warnings.extend(warnings(entries, entries[message.name]))
         for message in messages if request.brief else ():
             for option in list(message.options):
                 if message.kind != "matcher" and option.key not in ("comment", "disable"):
@@ -51,6 +53,8 @@ class NotificationService(notification_pb2_grpc.NotificationServiceServicer):
             _require_targets(entries, entry)
             return entry
 
+        if request.check_connection:
+            await self._test(made)
         await self._put(made, f"notifications: create {entry.kind} {entry.name}")
         return pb.CreateNotificationEntryResponse()
 
@@ -62,9 +66,12 @@ class NotificationService(notification_pb2_grpc.NotificationServiceServicer):
         def changed(entries: Mapping[str, Entry]) -> Entry:
             before = config.require(entries, request.entry.name, request.entry.kind)
             entry = config.changed(before, given, request.delete_keys)
+            config.check(entry)
             _require_targets(entries, entry)
             return entry
 
+        if request.check_connection:
+            await self._test(changed)
         await self._put(changed, f"notifications: {request.entry.name}", expected_version=request.expected_version)
         return pb.UpdateNotificationEntryResponse()
 
@@ -89,8 +96,13 @@ class NotificationService(notification_pb2_grpc.NotificationServiceServicer):
     async def TestNotificationTarget(
         self, request: pb.TestNotificationTargetRequest, context: Any
     ) -> pb.TestNotificationTargetResponse:
+        await self._test(lambda entries: config.require(entries, request.name))
+        return pb.TestNotificationTargetResponse()
+
+    async def _test(self, make: Callable[[Mapping[str, Entry]], Entry]) -> None:
+        """Send a test notification to the target that `make` returns."""
         entries, sender = await self._watcher.load()
-        target = config.require(entries, request.name)
+        target = make(entries)
         if target.kind == config.MATCHER:
             raise InvalidInput(f"'{target.name}' is a matcher", field="name", remedy="specify a target")
         notification = Notification(
@@ -104,7 +116,6 @@ class NotificationService(notification_pb2_grpc.NotificationServiceServicer):
             await send(target, notification, sender)
         except TimeoutError:
             raise Timeout(f"target '{target.name}' timed out") from None
-        return pb.TestNotificationTargetResponse()
 
     async def _put(
         self, make: Callable[[Mapping[str, Entry]], Entry], reason: str, *, expected_version: int = 0

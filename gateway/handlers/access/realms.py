@@ -123,7 +123,7 @@ _WRITE_PARAMETERS: dict[str, Schema] = {
     **_SETTINGS,
     "password": text("Password for bind_dn", optional=True, max_length=1024),
     "client-key": text("OpenID client secret", optional=True, max_length=1024),
-    "check-connection": flag("Save only if a test connection to the directory succeeds", default=False),
+    "check-connection": flag("Save only if a test connection to the directory or provider succeeds", default=False),
 }
 
 OPERATIONS = (

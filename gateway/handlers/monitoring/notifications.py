@@ -8,6 +8,7 @@ from gateway.errors import ApiError
 from gateway.handlers.shared_parameters import DIGEST, digest_of, version_of
 from gateway.operation import Operation
 from gateway.schema import Kind, Schema, Value, flag, integer, many, record, text
+from kvorum._internal.notification_fields import FIELDS
 from kvorum.errors import NotFound
 from kvorum.v1 import notification_pb2 as pb
 
@@ -16,6 +17,8 @@ _MATCHER = "matcher"
 NAME = text("Target or matcher name", pattern=r"[A-Za-z][A-Za-z0-9_-]{1,63}")
 _MANY = many(text(), optional=True)
 _TEXT = text(optional=True)
+_WARNINGS = many(text(), "Why this entry sends nothing, or less than it seems to", optional=True)
+_TEST_S = 60.0
 _COMMON: Mapping[str, Schema] = {"comment": _TEXT, "disable": flag(optional=True)}
 _MAIL: Mapping[str, Schema] = {
     "mailto": many(text(), "Recipient email addresses", optional=True),
@@ -72,16 +75,20 @@ async def list_targets(call: Call) -> Value:
         if entry.kind != _MATCHER:
             row = entry_response(entry)
             kept = {key: row[key] for key in ("name", "comment", "disable") if key in row}
-            found.append(kept | {"type": entry.kind, "origin": "user-created"})
+            found.append(kept | _listed(entry) | {"type": entry.kind})
     return found
 
 
 async def list_kind(call: Call, kind: str) -> Value:
     return [
-        {**entry_response(entry), "origin": "user-created"}
+        entry_response(entry) | _listed(entry)
         for entry in (await entries(call, brief=kind == _MATCHER)).entries
         if entry.kind == kind
     ]
+
+
+def _listed(entry: pb.NotificationEntry) -> dict[str, Value]:
+    return {"origin": "user-created", **({"warnings": list(entry.warnings)} if entry.warnings else {})}
 
 
 async def show(call: Call, kind: str) -> Value:
@@ -93,8 +100,12 @@ async def show(call: Call, kind: str) -> Value:
 
 
 async def create(call: Call, kind: str) -> Value:
-    request = pb.CreateNotificationEntryRequest(entry=_entry(call, kind), secrets=_options(call, kind, are_secret=True))
-    await call.agent.ask(request)
+    request = pb.CreateNotificationEntryRequest(
+        entry=_entry(call, kind),
+        secrets=_options(call, kind, are_secret=True),
+        check_connection=call.flag("check-connection"),
+    )
+    await call.agent.ask(request, timeout_s=_TEST_S)
     return None
 
 
@@ -104,8 +115,9 @@ async def change(call: Call, kind: str) -> Value:
         secrets=_options(call, kind, are_secret=True),
         delete_keys=[word for text_ in call.texts("delete") for word in text_.replace(",", " ").split()],
         expected_version=version_of(call.text("digest")),
+        check_connection=call.flag("check-connection"),
     )
-    await call.agent.ask(request)
+    await call.agent.ask(request, timeout_s=_TEST_S)
     return None
 
 
@@ -118,18 +130,18 @@ async def delete(call: Call, kind: str) -> Value:
 async def test(call: Call) -> Value:
     request = pb.TestNotificationTargetRequest(name=call.text("name"))
     try:
-        await call.agent.ask(request, timeout_s=60.0)
+        await call.agent.ask(request, timeout_s=_TEST_S)
     except NotFound:
         raise ApiError(500, f"target '{call.text('name')}' does not exist") from None
     return None
 
 
 async def fields(_call: Call) -> Value:
-    return [{"name": name} for name in ("type", "hostname", "task-type", "guest")]
+    return [{"name": name} for name in FIELDS]
 
 
 async def field_values(_call: Call) -> Value:
-    return [{"field": "type", "value": value} for value in ("task", "node", "fencing", "store", "update", "test")]
+    return [{"field": name, "value": value} for name, values in FIELDS.items() for value in values]
 
 
 def entry_response(entry: pb.NotificationEntry) -> dict[str, Value]:
@@ -179,7 +191,10 @@ def _rows(kind: str) -> tuple[Operation, ...]:
     word = "matcher" if is_matcher else f"target of type {kind}"
     options = OPTIONS[kind]
     visible = {key: one.as_optional() for key, one in options.items() if key not in SECRETS or key == "secret"}
-    row = record({"name": text(), **visible, "origin": text(optional=True), "digest": text(optional=True)})
+    row = record({"name": text(), **visible, "origin": _TEXT, "digest": _TEXT, "warnings": _WARNINGS})
+    check = (
+        {} if is_matcher else {"check-connection": flag("Save only if a test notification is accepted", optional=True)}
+    )
     changing = {key: one.as_optional() for key, one in options.items()}
     more = {"delete": many(text(), "Options to remove", optional=True), "digest": DIGEST}
     return (
@@ -197,7 +212,7 @@ def _rows(kind: str) -> tuple[Operation, ...]:
             summary=f"Create a {word}",
             handler=partial(create, kind=kind),
             rpc="NotificationService/CreateNotificationEntry",
-            parameters={"name": NAME, **options},
+            parameters={"name": NAME, **options, **check},
         ),
         Operation(
             method="GET",
@@ -214,7 +229,7 @@ def _rows(kind: str) -> tuple[Operation, ...]:
             summary=f"Update a {word}",
             handler=partial(change, kind=kind),
             rpc="NotificationService/UpdateNotificationEntry",
-            parameters={"name": NAME, **changing, **more},
+            parameters={"name": NAME, **changing, **more, **check},
         ),
         Operation(
             method="DELETE",
@@ -235,9 +250,7 @@ OPERATIONS = (
         summary="List notification targets of all types",
         handler=list_targets,
         rpc="NotificationService/ListNotificationEntries",
-        result=many(
-            record({"name": text(), "type": text(), "origin": text(), "comment": _TEXT, "disable": flag(optional=True)})
-        ),
+        result=many(record({"name": text(), "type": text(), "origin": text(), **_COMMON, "warnings": _WARNINGS})),
     ),
     Operation(
         method="POST",

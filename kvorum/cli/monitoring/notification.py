@@ -1,6 +1,8 @@
 """`kvorum notification`: manage notification targets and matchers."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING
 
 import rich_click as click
 
@@ -9,8 +11,12 @@ from kvorum.cli._printing import print_result
 from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.output import output_option
 from kvorum.cli.session import Session
+from kvorum.errors import KvorumError
 
 SECRET_KEYS = ("password", "token", "secret")
+if TYPE_CHECKING:
+    from kvorum.v1 import notification_pb2 as pb
+
 KINDS = ("sendmail", "smtp", "gotify", "webhook", "matcher")
 
 
@@ -38,6 +44,7 @@ def list_entries(session: Session, output: str) -> None:
         for one in found
     )
     print_result(output, found, rows=rows, columns=("name", "kind", "options"))
+    _warn(found)
 
 
 @notification.command()
@@ -61,6 +68,7 @@ def create(session: Session, kind: str, name: str, options: Sequence[str], secre
       kvorum notification create matcher trouble target=post target=phone match-severity=warning,error
     """
     session.client.notifications.create(kind, name, _options(options, secret_stdin))
+    _warn_about(session, name)
 
 
 @notification.command("set")
@@ -82,6 +90,7 @@ def change(
       kvorum notification set matcher trouble match-severity=error --delete comment
     """
     session.client.notifications.update(kind, name, _options(options, secret_stdin), delete_keys=delete_keys)
+    _warn_about(session, name)
 
 
 @notification.command()
@@ -104,6 +113,18 @@ def test(session: Session, target: str) -> None:
     """
     session.client.notifications.test(target)
     click.echo(f"sent a test notification to {target}")
+
+
+def _warn(entries: "Iterable[pb.NotificationEntry]") -> None:
+    for entry in entries:
+        for warning in entry.warnings:
+            click.echo(f"warning: {entry.name}: {warning}", err=True)
+
+
+def _warn_about(session: Session, name: str) -> None:
+    # The change is made, so a failure to list it must not fail the command.
+    with suppress(KvorumError):
+        _warn(one for one in session.client.notifications.list() if one.name == name)
 
 
 def _options(words: Sequence[str], secret_stdin: str) -> dict[str, list[str]]:

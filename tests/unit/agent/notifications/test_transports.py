@@ -132,7 +132,7 @@ async def test_slow_smtp_server_receives_mail_once(monkeypatch: pytest.MonkeyPat
 async def test_untrusted_smtp_server_gets_no_mail(context: ssl.SSLContext, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("SSL_CERT_FILE")
     async with mail_server(ssl_context=context) as (box, port):
-        with pytest.raises(Unreachable, match="SSLCertVerificationError"):
+        with pytest.raises(Unreachable, match="certificate cannot be verified"):
             await send(post(port), NOTE, SENDER)
     assert box.mails == []
 

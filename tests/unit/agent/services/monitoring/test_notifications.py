@@ -76,6 +76,36 @@ async def test_failed_task_notifies_matched_target(site: Site, raises: Any) -> N
         assert await site.heard.get() == "error Task qmstart 100 failed on n1 hush"
 
 
+async def test_a_checked_target_is_saved_only_if_it_accepts_a_notification(site: Site, raises: Any) -> None:
+    entry = pb.NotificationEntry(kind="webhook", name="chat", options=options(url="http://127.0.0.1:1", method="post"))
+    with raises(errors.Unreachable, "cannot reach the target: connection refused"):
+        await site.stub.CreateNotificationEntry(pb.CreateNotificationEntryRequest(entry=entry, check_connection=True))
+    await site.create("webhook", "chat", url=site.url, method="post", body=packed("old"))
+    with raises(errors.Unreachable):
+        await site.stub.UpdateNotificationEntry(pb.UpdateNotificationEntryRequest(entry=entry, check_connection=True))
+    assert site.url in site.content("notifications.cfg")
+    entry = pb.NotificationEntry(kind="webhook", name="chat", options=options(body=packed("new")))
+    await site.stub.UpdateNotificationEntry(pb.UpdateNotificationEntryRequest(entry=entry, check_connection=True))
+    assert site.heard.get_nowait() == "new" and packed("new") in site.content("notifications.cfg")
+
+
+async def test_entries_that_send_nothing_have_a_warning(site: Site) -> None:
+    for name in ("chat", "spare"):
+        await site.create("webhook", name, url=site.url, method="post")
+    await site.create("matcher", "good", target="chat", match_field="exact:type=vzdump,health")
+    await site.create("matcher", "typo", target="chat", match_field="exact:type=backup")
+    await site.create("matcher", "vague", target="chat", match_field="regex:host=n1")
+    await site.create("matcher", "empty")
+    await site.create("matcher", "off", target="spare", disable="1")
+    entries = (await site.stub.ListNotificationEntries(pb.ListNotificationEntriesRequest())).entries
+    assert {one.name: one.warnings[0].partition(";")[0] for one in entries if one.warnings} == {
+        "empty": "this matcher has no enabled target",
+        "spare": "no enabled matcher sends to this target",
+        "typo": "no notification has type=backup",
+        "vague": "no notification has the field 'host'",
+    }
+
+
 async def test_update_and_delete_entries(site: Site, raises: Any) -> None:
     await site.create("webhook", "chat", secret="hush", url=site.url, method="post")
     await site.create("matcher", "all", target="chat", comment="x")
