@@ -49,7 +49,7 @@ async def update_link(
     def change(links: Links) -> Links:
         before = links.get(number, Link())
         if number and not (before.addresses or by_uid):
-            raise _no_link(number)
+            raise NotFound(f"link {number} does not exist yet", remedy="give each node's address to create it")
         return {**links, number: Link(before.priority if priority is None else priority, before.addresses | by_uid)}
 
     await _edit(core, change, author=author, reason=f"link {number} set")

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 
@@ -59,7 +60,10 @@ class Name:
         try:
             return cls(*parts[:2], *(str(ip_network(cidr.replace("%", "?"))) for cidr in parts[2:]))
         except ValueError as error:
-            raise InvalidInput(f"invalid subnet: {error}", field="subnet", remedy="write it as 10.0.0.0/24") from None
+            remedy = "use a network and its prefix length, such as 10.0.0.0/24"
+            with suppress(ValueError):
+                remedy = f"write it as {ip_network(parts[2].replace('%', '?'), strict=False)}"
+            raise InvalidInput(f"invalid subnet: {error}", field="subnet", remedy=remedy) from None
 
     def __str__(self) -> str:
         return "/".join(filter(None, (self.zone, self.vnet, self.cidr)))

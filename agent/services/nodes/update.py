@@ -137,7 +137,7 @@ class UpdateService(NodeRpcService, rpc.UpdateServiceServicer):
         else:
             plan: pb.NodeUpdatePlan = answer.plan
             return plan
-        return pb.NodeUpdatePlan(name=name, blockers=[f"{cause}, or select the other nodes with --node"])
+        return pb.NodeUpdatePlan(name=name, blockers=[f"{cause}; to update without it, select only the other nodes"])
 
     async def _own_plan(self, options: Options) -> pb.NodeUpdatePlan:
         packages, facts = await self._packages.updates(), await self._node.facts()

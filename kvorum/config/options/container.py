@@ -40,7 +40,7 @@ CONTAINER_OPTIONS = (
     Option("mp", "properties", "A mount point.", count=256, privilege=DISK, default_key="volume",
            properties=(*_MOUNT, Option("mp", "string", "Path inside the container.", check=formats.mount_path))),
     Option("net", "properties", "A network interface.", count=32, privilege=NETWORK, change="live", default_key="name",
-           properties=(
+           cautions=formats.address_cautions, properties=(
         Option("name", "string", "Name inside the container.", pattern="[A-Za-z0-9_.:-]+", hint="a name such as eth0"),
         Option("type", "string", "Interface type.", default="veth", choices=("veth",)),
         Option("hwaddr", "string", "MAC address.", pattern=MAC, hint=MAC_HINT),

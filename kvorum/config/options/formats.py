@@ -4,6 +4,8 @@ import base64
 import ipaddress
 import re
 import shlex
+from collections.abc import Iterator
+from contextlib import suppress
 
 from kvorum.config.properties import parse_bool, parse_properties, split_list
 from kvorum.errors import InvalidInput
@@ -84,6 +86,19 @@ def address(version: int, value: str, *, words: tuple[str, ...] = ()) -> None:
         pass
     example = {4: "10.0.0.5", 6: "fd00::5"}[version] + ({4: "/24", 6: "/64"}[version] if words else "")
     raise InvalidInput(f"invalid address {value[:60]!r}", remedy=f"use {' or '.join((example, *words))}")
+
+
+def address_cautions(value: str) -> Iterator[str]:
+    """Yield the likely mistakes in the addresses of a container's NIC or of a VM's `ipconfig`."""
+    options = parse_properties(value, default_key="name")
+    for suffix, usual in (("", 24), ("6", 64)):
+        own, has_prefix, _ = options.get(f"ip{suffix}", "").partition("/")
+        with suppress(ValueError):
+            parsed = ipaddress.ip_address(own)
+            if not has_prefix:
+                yield f"{own} has no prefix length, so it reaches no neighbour: write {own}/{usual} or similar"
+            if parsed == ipaddress.ip_address(options.get(f"gw{suffix}", "")):
+                yield f"the gateway {own} is the guest's own address: use the router's"
 
 
 def require_printable(text: str, *, field: str = "") -> None:

@@ -1,6 +1,6 @@
 """The declaration of an option or sub-option in any config file."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import KW_ONLY, dataclass, fields
 from functools import cached_property
 from typing import Any, Final, Literal
@@ -72,6 +72,8 @@ class Option:
     advanced: bool = False
     # The kind of cluster object that the value names, such as `node`. Renames, removals and checks follow from it.
     refers_to: str | None = None
+    # Describes what is probably a mistake in a valid value.
+    cautions: Callable[[str], Iterable[str]] | None = None
 
     @property
     def generic_key(self) -> str:

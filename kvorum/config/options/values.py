@@ -20,7 +20,7 @@ _NUMBERS = {"integer": r"-?[0-9]{1,19}", "number": r"-?([0-9]{1,19}(\.[0-9]*)?|\
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    kind: Literal["unknown", "invalid", "tolerated", "ignored", "refused"]
+    kind: Literal["unknown", "invalid", "tolerated", "ignored", "refused", "doubtful"]
     message: str
     # Empty if the finding concerns the whole value.
     sub_option: str = ""
@@ -52,7 +52,7 @@ def check_value(option: Option, key: str, value: str) -> list[str]:
     if not value and not option.multiline:
         raise InvalidInput(f"{key} has no value", field=key, remedy="use the delete option to remove a setting")
     found = list(findings(option, key, value))
-    if errors := [finding.message for finding in found if finding.kind != "ignored"]:
+    if errors := [finding.message for finding in found if finding.kind not in ("ignored", "doubtful")]:
         raise ConfigError("; ".join(errors), field=key)
     return [finding.message for finding in found]
 
@@ -74,6 +74,8 @@ def findings(option: Option, label: str, value: str) -> Iterator[Finding]:
         message = ": ".join(filter(None, (label, error.message, error.remedy)))
         yield Finding("tolerated" if option.tolerant else "invalid", message)
         return
+    if option.cautions is not None:
+        yield from (Finding("doubtful", f"{label}: {text}") for text in option.cautions(value))
     if option.support != APPLIED and normalise(option, value) != option.default:
         reason = f"; {option.reason}" if option.reason else ""
         if option.support == IGNORED:

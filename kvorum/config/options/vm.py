@@ -222,7 +222,7 @@ _CLOUD_INIT = (
     )),
     Option("sshkeys", "string", "URL-encoded public SSH keys.", check=cloudinit.ssh_keys,
            privilege=CLOUDINIT, change="immediate"),
-    Option("ipconfig", "string", "Addresses of a NIC.", check=cloudinit.subnets,
+    Option("ipconfig", "string", "Addresses of a NIC.", check=cloudinit.subnets, cautions=formats.address_cautions,
            count=32, privilege=CLOUDINIT, change="immediate"),
     Option("nameserver", "string", "DNS servers.", check=cloudinit.name_servers,
            privilege=CLOUDINIT, change="immediate"),

@@ -50,3 +50,17 @@ def test_keys_are_declared_once_and_defaults_are_valid(kind):
 
 def test_the_web_ui_knows_the_same_drive_buses():
     assert f'DRIVE_BUSES = "{"|".join(DRIVE_BUSES)}";' in (ROOT / "web/src/pages/guest/config.ts").read_text()
+
+
+@pytest.mark.parametrize(
+    ("value", "warning"),
+    [
+        ("name=eth0,ip6=2001:db8::5", "2001:db8::5 has no prefix length"),
+        ("name=eth0,ip=192.0.2.5/24,gw=192.0.2.5", "192.0.2.5 is the guest's own address"),
+        ("name=eth0,ip6=2001:db8::5/64,gw6=2001:DB8:0::5", "is the guest's own address"),
+        ("name=eth0,ip=192.0.2.5/32,gw=192.0.2.1,ip6=auto", ""),
+    ],
+)
+def test_a_doubtful_address_is_accepted_with_a_warning(value, warning):
+    found = check_value(options.find("ct", "net0"), "net0", value)
+    assert len(found) == bool(warning) and warning in "".join(found)
