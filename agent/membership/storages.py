@@ -18,7 +18,7 @@ log = logging.getLogger(__name__)
 
 WRITE_TRIES = 5
 # Storages that differ only in these options are the same storage.
-_POLICY = {"nodes", "content"}
+_POLICY = {"nodes", "content", "trash-days"}
 
 
 def with_local(config: SectionConfig, declared: Section, node: str) -> SectionConfig:

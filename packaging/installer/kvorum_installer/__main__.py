@@ -3,16 +3,18 @@
 import logging
 import os
 import sys
-from dataclasses import replace
+from collections.abc import Mapping, Sequence
 from logging.handlers import SysLogHandler
 from pathlib import Path
 from typing import Any
 
+from agent.network import pinned_names
 from kvorum.errors import InvalidInput, KvorumError
 
-from . import answers, dialogs, host_files, machine, plan, target
+from . import answers, dialogs, host_files, machine, network, plan, target
 from .answers import Answers
 from .dialogs import Debconf
+from .network import Network, Nic
 
 log = logging.getLogger(__name__)
 
@@ -20,6 +22,8 @@ log = logging.getLogger(__name__)
 EXIT_BACK = 10
 # grub.cfg adds this kernel option when the user chose to install although it offered an installed system.
 REINSTALL = "kvorum.reinstall=1"
+# Someone is waiting for the proposal, and can type an address instead.
+PROPOSAL_WAIT_S = 10
 
 
 def load_answers() -> Answers | None:
@@ -36,44 +40,59 @@ def prepare(debconf: Debconf) -> None:
         return
     for warning in given.warnings:
         log.warning("answer.toml: %s", warning)
-    name, _, domain = given.fqdn.partition(".")
-    # With DHCP and no filter, Debian's installer takes the first NIC that has a link.
-    nic = plan.select_nic(given.nic, machine.nics()) if given.nic or given.network else "auto"
-    values = {"choose_interface": nic, "hostname": name, "get_hostname": name, "get_domain": domain}
-    values["disable_autoconfig"] = "true" if given.network else "false"
-    # Debian's installer asks these if a lease has no name server or gateway.
-    values |= {"get_nameservers": "", "no_default_route": "true"}
-    if static := given.network:
-        values |= {"get_ipaddress": static.cidr.with_prefixlen, "get_gateway": str(static.gateway or "none")}
-        values |= {"get_nameservers": str(static.dns or ""), "confirm_static": "true"}
-    for key, value in values.items():
-        debconf.preseed(f"netcfg/{key}", value)
     debconf.preseed("keyboard-configuration/xkb-keymap", "us")
     debconf.preseed("debian-installer/exit/poweroff", "true" if given.powers_off else "false")
     debconf.preseed("debconf/priority", "critical")
 
 
-def make_plan(disks: list[plan.Disk], disk: plan.Disk, sizes: dict[str, float], **settings: Any) -> plan.Plan:
+def make_plan(
+    found: list[plan.Disk], disks: tuple[plan.Disk, ...], sizes: dict[str, float], **settings: Any
+) -> plan.Plan:
+    size = min(disk.size for disk in disks)
     return plan.Plan(
-        disk=disk,
-        layout=plan.lay_out(disk.size, machine.memory_bytes(), sizes),
-        volume_group=plan.name_volume_group(disks, disk),
+        disks=disks,
+        layout=plan.lay_out(size, machine.memory_bytes(), sizes, is_mirrored=len(disks) > 1),
+        volume_group=plan.name_volume_group(found, disks),
         kernel_options=plan.kept_kernel_options(machine.kernel_command_line()),
         **settings,
     )
 
 
+def make_network(nics: Sequence[Nic], wanted_names: Mapping[str, str] | None, **settings: Any) -> Network:
+    macs = {nic.name: nic.mac for nic in nics if nic.has_own_mac}
+    for mac in sorted(set(wanted_names or ()) - set(macs.values())):
+        log.warning("answer.toml: no NIC has the MAC address %s", mac)
+    return Network(names={} if wanted_names is None else pinned_names.assign(macs, wanted_names), macs=macs, **settings)
+
+
+def network_from_answers(given: Answers) -> Network:
+    nics = machine.nics()
+    if given.nic or given.network or given.bond_mode:
+        ports = network.select_nics(nics, given.nic, is_bond=bool(given.bond_mode))
+    else:
+        ports = (network.first_with_link(nics),)
+    # The bridge gets the first port's MAC address, so that must be the one with the lease.
+    first = network.first_with_link(ports)
+    ports = (first, *(port for port in ports if port != first))
+    if not (addresses := given.network or machine.offered_addresses(first.name, given.vlan)):
+        raise InvalidInput(
+            f"no DHCP server has answered on {first.summary}",
+            remedy='check the cable, select another NIC with network.filter, or set network.source = "from-answer"',
+        )
+    return make_network(
+        nics, given.nic_names, ports=ports, addresses=addresses, bond_mode=given.bond_mode, vlan=given.vlan
+    )
+
+
 def plan_from_answers(given: Answers) -> plan.Plan:
-    disks, network = machine.disks(), machine.network()
-    if static := given.network:
-        # Debian's installer proposes the gateway as the name server.
-        network = replace(network, dns=(str(static.dns),) if static.dns else ())
+    disks = machine.disks()
+    properties = {disk.name: machine.udev_properties(disk.path) for disk in disks}
     return make_plan(
         disks,
-        plan.select_disk(disks, given.disk, {disk.name: machine.udev_properties(disk.path) for disk in disks}),
+        plan.select_disks(disks, given.disks, properties, 1 + given.is_mirrored),
         dict(given.sizes),
         fqdn=given.fqdn,
-        network=network,
+        network=network_from_answers(given),
         timezone=given.timezone,
         password=given.password,
         is_hashed=given.is_hashed,
@@ -90,16 +109,36 @@ def plan_from_questions(debconf: Debconf) -> plan.Plan:
             f"there is no disk to install on. Disks found: {plan.describe_disks(disks)}",
             remedy="attach a disk, or switch the disk controller from RAID to AHCI in the firmware",
         )
-    name, domain = (debconf.send("GET", f"netcfg/{key}") for key in ("get_hostname", "get_domain"))
-    # If the name was typed with its domain, Debian's step copies the domain but leaves the name whole.
-    fqdn = answers.parse_fqdn(f"{name.partition('.')[0]}.{domain}")
-    chosen: dict[str, Any] = {"fqdn": fqdn, "network": machine.network()}
-    chosen["keyboard"] = machine.installer_file("keyboard")
+    chosen: dict[str, Any] = {"keyboard": machine.installer_file("keyboard")}
+    link: dict[str, Any] = {}
+    nics: list[Nic] = []
+
+    def ask_ports() -> None:
+        # Going back shows the links again, after a cable was moved.
+        with debconf.busy("Checking the links"):
+            nics[:] = machine.nics()
+        link["ports"], link["bond_mode"] = dialogs.ask_ports(debconf, nics)
+
+    def ask_addresses() -> None:
+        # Someone who comes back from a later question keeps the answers.
+        before = chosen.get("network")
+        if not before or (before.ports, before.vlan) != (link["ports"], link["vlan"]):
+            with debconf.busy("Asking a DHCP server for an address"):
+                dialogs.propose(
+                    debconf, machine.offered_addresses(link["ports"][0].name, link["vlan"], PROPOSAL_WAIT_S)
+                )
+        link["addresses"] = dialogs.ask_addresses(debconf)
+        chosen["network"] = make_network(nics, {}, **link)
+
     dialogs.in_order(
         [
+            ask_ports,
+            lambda: link.update(vlan=dialogs.ask_text(debconf, "vlan", answers.parse_vlan)),
+            ask_addresses,
+            lambda: chosen.update(fqdn=dialogs.ask_text(debconf, "fqdn", answers.parse_fqdn)),
             lambda: chosen.update(password=dialogs.ask_password(debconf)),
             lambda: chosen.update(timezone=dialogs.ask_time_zone(debconf)),
-            lambda: chosen.update(disk=dialogs.ask_disk(debconf, usable)),
+            lambda: chosen.update(disks=dialogs.ask_disks(debconf, usable)),
             lambda: dialogs.confirm(debconf, make_plan(disks, sizes={}, **chosen)),
         ]
     )
@@ -124,11 +163,8 @@ def install(debconf: Debconf) -> None:
     if given:
         confirm_reinstall(debconf, chosen)
     log.info("installing with %s", chosen)
-    debconf.send("PROGRESS", "START", "0", "100", "kvorum/progress")
-    try:
+    with debconf.busy("Starting"):
         target.install(chosen, debconf.progress)
-    finally:
-        debconf.send("PROGRESS", "STOP")
     debconf.substitute("kvorum/done", URL=chosen.network.url)
     if given:
         debconf.send("FSET", "kvorum/done", "seen", "true")
@@ -156,6 +192,8 @@ def run_step(name: str) -> int:
 def check(path: Path) -> int:
     try:
         given = answers.parse(machine.read_answer_file(path), machine.time_zones())
+        # Sizes that fail with the largest disk and the least memory fail everywhere.
+        plan.lay_out(2**62, 0, given.sizes, is_mirrored=given.is_mirrored)
     except InvalidInput as error:
         print(f"{path}: {error.message}{error.remedy and '; '}{error.remedy}", file=sys.stderr)
         return 2

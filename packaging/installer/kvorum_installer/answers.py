@@ -1,6 +1,8 @@
 """Pure parsing of answer.toml, which uses the keys of Proxmox VE's answer file. No message repeats a secret."""
 
+import base64
 import codecs
+import fnmatch
 import ipaddress
 import re
 import tomllib
@@ -8,6 +10,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
+from agent.network.pinned_names import MAC
 from kvorum.config.problems import did_you_mean
 from kvorum.errors import InvalidInput
 from kvorum.ids import parse_node_name
@@ -18,6 +21,8 @@ Interface = ipaddress.IPv4Interface | ipaddress.IPv6Interface
 
 MAX_BYTES = 65536
 MIN_PASSWORD = 8
+BOND_MODES = ("active-backup", "802.3ad")
+PINNING = "network.interface-name-pinning"
 SIZES = ("hdsize", "swapsize", "maxroot", "maxvz", "minfree")
 # The XKB layout and variant for each value of `keyboard`.
 KEYBOARDS = {
@@ -32,8 +37,9 @@ KEYBOARDS = {
 }
 _KEYS = {
     "global": "keyboard fqdn timezone root-password root-password-hashed root-ssh-keys reboot-mode reboot-on-error",
-    "network": "source cidr gateway dns filter",
-    "disk-setup": "filesystem disk-list filter filter-match " + " ".join(f"lvm.{size}" for size in SIZES),
+    "network": "source cidr gateway dns filter vlan bond-mode "
+    "interface-name-pinning.enabled interface-name-pinning.mapping",
+    "disk-setup": "filesystem disk-list filter filter-match mdadm.raid " + " ".join(f"lvm.{size}" for size in SIZES),
     "cluster": "create join token",
 }
 KEYS = [f"{section}.{key}" for section, keys in _KEYS.items() for key in keys.split()]
@@ -42,17 +48,24 @@ IGNORED = {
     "global.country": "apt uses deb.debian.org",
     "global.mailto": "set up notifications after the installation",
 }
+_USE_EXT4 = 'install on ext4, with mdadm.raid = "raid1" for a mirror'
 UNSUPPORTED = {
     "global.fqdn.source": 'write the name, as in fqdn = "n1.example.org"',
     "global.fqdn.domain": 'write the name, as in fqdn = "n1.example.org"',
-    "network.interface-name-pinning": "remove it; NICs get systemd's names",
-    "disk-setup.zfs": "install on ext4, and add a ZFS pool afterwards",
-    "disk-setup.btrfs": "install on ext4, and add a Btrfs storage afterwards",
+    "disk-setup.zfs": f"{_USE_EXT4}, and add a ZFS pool afterwards",
+    "disk-setup.btrfs": f"{_USE_EXT4}, and add a Btrfs storage afterwards",
     "first-boot": "remove it, and run the script over SSH",
     "post-installation-webhook": "remove it, and wait for port 8006 instead",
 }
-_HASH = re.compile(r"\$(y|gy|7|2[aby]|6|5)\$[\w./=$]{40,}", re.ASCII)
-_SSH_KEY = re.compile(r"(.* )?(ssh|ecdsa|sk)-\S+ AAAA[\w+/=]+( .*)?")
+_HASH = re.compile(
+    r"\$(g?y\$[\w./]+|7)\$[\w./]*\$[\w./]{43}|\$2[aby]\$\d\d\$[\w./]{53}"
+    r"|\$5\$(rounds=\d+\$)?[^$:\s]{0,16}\$[\w./]{43}|\$6\$(rounds=\d+\$)?[^$:\s]{0,16}\$[\w./]{86}",
+    re.ASCII,
+)
+_SSH_KEY = re.compile(r"(?:.* )?(?:ssh|ecdsa|sk)-\S+ (AAAA[\w+/=]+)(?: .*)?")
+# The number of fields in a public key, by the start of its type.
+_KEY_FIELDS = {b"ssh-ed25519": 2, b"ssh-rsa": 3, b"ecdsa-": 3, b"sk-ssh-": 3, b"sk-ecdsa-": 4}
+_NIC_NAME = re.compile(r"(?!lo$|(eth|vmbr|bond)\d+$)[a-zA-Z]\w{1,14}", re.ASCII)
 _DOMAIN = re.compile(r"[a-zA-Z0-9-]{1,63}(\.[a-zA-Z0-9-]{1,63})*")
 
 
@@ -63,12 +76,18 @@ class Filter:
     patterns: Mapping[str, str]
     needs_all: bool = False
 
+    def matches(self, properties: Mapping[str, str]) -> bool:
+        found = (
+            key in properties and fnmatch.fnmatchcase(properties[key], text) for key, text in self.patterns.items()
+        )
+        return all(found) if self.needs_all else any(found)
+
 
 @dataclass(frozen=True)
-class StaticNetwork:
+class Addresses:
     cidr: Interface
-    gateway: Address | None
-    dns: Address | None
+    gateway: Address | None = None
+    dns: tuple[Address, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -89,9 +108,15 @@ class Answers:
     ssh_keys: tuple[str, ...]
     powers_off: bool
     # None stands for DHCP.
-    network: StaticNetwork | None
+    network: Addresses | None
     nic: Filter | None
-    disk: Filter | str
+    # Empty without a bond, and 0 without a VLAN.
+    bond_mode: str
+    vlan: int
+    # Names by MAC address. None if names are not pinned.
+    nic_names: Mapping[str, str] | None
+    disks: Filter | tuple[str, ...]
+    is_mirrored: bool
     # In GiB, by the names in SIZES.
     sizes: Mapping[str, float]
     cluster: Cluster | None
@@ -119,8 +144,8 @@ class _Values:
             raise InvalidInput(f"{key} must be {names.get(kind, 'a table')}", field=key)
         return value
 
-    def parsed(self, key: str, parse: Callable[[str], T]) -> T:
-        text = self.get(key, str).strip()
+    def parsed(self, key: str, parse: Callable[[str], T], default: str | None = None) -> T:
+        text = self.get(key, str, default).strip()
         try:
             return parse(text)
         except InvalidInput as error:
@@ -158,7 +183,7 @@ def _flatten(table: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, 
         key = prefix + name.replace("_", "-")
         if key in UNSUPPORTED:
             raise InvalidInput(f"{key} is not supported", field=key, remedy=UNSUPPORTED[key])
-        if isinstance(value, dict) and not key.endswith(".filter"):
+        if isinstance(value, dict) and not key.endswith((".filter", ".mapping")):
             yield from _flatten(value, f"{key}.")
         elif key in KEYS or key in IGNORED:
             yield key, value
@@ -176,9 +201,12 @@ def parse(content: bytes, zones: Collection[str]) -> Answers:
     if timezone not in zones:
         raise InvalidInput(f"global.timezone: unknown time zone {timezone!r}{did_you_mean(timezone, zones)}")
     ssh_keys = values.texts("global.root-ssh-keys")
-    if not all(_SSH_KEY.fullmatch(key) for key in ssh_keys):
-        raise InvalidInput("global.root-ssh-keys: invalid public key", remedy="copy the line of the .pub file")
+    if not all(map(_is_whole_key, ssh_keys)):
+        raise InvalidInput("global.root-ssh-keys: invalid public key", remedy="copy the whole line of the .pub file")
     password, is_hashed = _password(values)
+    is_mirrored = "disk-setup.mdadm.raid" in values.values
+    if is_mirrored:
+        values.choice("disk-setup.mdadm.raid", ["raid1"])
     return Answers(
         fqdn=values.parsed("global.fqdn", parse_fqdn),
         timezone=timezone,
@@ -189,7 +217,11 @@ def parse(content: bytes, zones: Collection[str]) -> Answers:
         powers_off=values.choice("global.reboot-mode", ["reboot", "power-off"], "reboot") == "power-off",
         network=_network(values),
         nic=values.filter("network.filter", needs_all=True),
-        disk=_disk(values),
+        bond_mode=values.choice("network.bond-mode", BOND_MODES) if "network.bond-mode" in values.values else "",
+        vlan=_vlan(values),
+        nic_names=_nic_names(values),
+        disks=_disks(values, is_mirrored=is_mirrored),
+        is_mirrored=is_mirrored,
         sizes=_sizes(values),
         cluster=_cluster(values),
         warnings=tuple(f"{key} has no effect: {why}" for key, why in IGNORED.items() if key in values.values),
@@ -226,6 +258,23 @@ def check_password(password: str) -> None:
         raise InvalidInput("the root password contains a control character")
 
 
+def _is_whole_key(line: str) -> bool:
+    """Return whether a line holds a public key: a sequence of fields that each start with their length."""
+    match = _SSH_KEY.fullmatch(line)
+    try:
+        rest = base64.b64decode(match[1] if match else "", validate=True)
+    except ValueError:
+        return False
+    fields = []
+    while rest:
+        end = 4 + int.from_bytes(rest[:4])
+        if end > len(rest):
+            return False
+        fields.append(rest[4:end])
+        rest = rest[end:]
+    return bool(fields) and all(len(fields) >= n for kind, n in _KEY_FIELDS.items() if fields[0].startswith(kind))
+
+
 def _password(values: _Values) -> tuple[str, bool]:
     key = values.one_of("global.root-password", "global.root-password-hashed")
     password = values.get(key, str)
@@ -233,41 +282,108 @@ def _password(values: _Values) -> tuple[str, bool]:
         check_password(password)
         return password, False
     if not _HASH.fullmatch(password.strip()):
-        raise InvalidInput(f"{key}: invalid hash", field=key, remedy="make one with 'openssl passwd -6'")
+        raise InvalidInput(
+            f"{key}: invalid hash, or part of one", field=key, remedy="make one with 'openssl passwd -6'"
+        )
     return password.strip(), True
 
 
-def _network(values: _Values) -> StaticNetwork | None:
+def parse_cidr(text: str) -> Interface:
+    remedy = "write it as 192.168.1.11/24"
+    if "/" not in text:
+        raise InvalidInput("the address needs the prefix length of the LAN", remedy=remedy)
+    cidr = ipaddress.ip_interface(text)
+    if not _is_host(cidr.ip, cidr):
+        raise InvalidInput(f"{cidr} is not a host's address", remedy=remedy)
+    return cidr
+
+
+def parse_gateway(text: str, cidr: Interface) -> Address | None:
+    """Parse a gateway, or an empty text. A single-address prefix needs one, which is taken to be on the link."""
+    is_single = cidr.network.num_addresses == 1
+    if not text:
+        if is_single:
+            raise InvalidInput(f"{cidr} is unreachable without a gateway", remedy="add one, or use the LAN's prefix")
+        return None
+    gateway = ipaddress.ip_address(text)
+    is_on_link = is_single or gateway in cidr.network or (gateway.version == 6 and gateway.is_link_local)
+    if gateway.version != cidr.version or not is_on_link:
+        raise InvalidInput(f"{gateway} is outside {cidr.network}")
+    if gateway == cidr.ip:
+        raise InvalidInput(f"{gateway} is the host's own address")
+    if not _is_host(gateway, cidr):
+        raise InvalidInput(f"{gateway} is not a router's address in {cidr.network}")
+    return gateway
+
+
+def parse_name_servers(text: str) -> tuple[Address, ...]:
+    return tuple(map(ipaddress.ip_address, text.replace(",", " ").split()))
+
+
+def parse_vlan(text: str) -> int:
+    """Parse a VLAN's number. An empty text means none, which is 0."""
+    if text and not (re.fullmatch(r"[0-9]{1,4}", text) and 2 <= int(text) <= 4094):
+        raise InvalidInput(f"invalid VLAN {text!r}", remedy="use a number from 2 to 4094, or none for untagged traffic")
+    return int(text or 0)
+
+
+def _is_host(address: Address, cidr: Interface) -> bool:
+    lan = cidr.network
+    is_edge = lan.version == 4 and lan.num_addresses > 2 and address in (lan.network_address, lan.broadcast_address)
+    return not (is_edge or address.is_multicast or address.is_loopback or address.is_unspecified)
+
+
+def _network(values: _Values) -> Addresses | None:
     given = [key for key in ("network.cidr", "network.gateway", "network.dns") if key in values.values]
     if values.choice("network.source", ["from-dhcp", "from-answer"], "from-dhcp") == "from-dhcp":
         if given:
             raise InvalidInput(f"{given[0]} is not used with DHCP", remedy='set network.source = "from-answer"')
         return None
-    cidr = values.parsed("network.cidr", ipaddress.ip_interface)
-    if cidr.network.num_addresses == 1:
-        raise InvalidInput("network.cidr needs the prefix length of the LAN", remedy="write it as 192.168.1.11/24")
-    lan = cidr.network
-    if lan.version == 4 and lan.num_addresses > 2 and cidr.ip in (lan.network_address, lan.broadcast_address):
-        raise InvalidInput(f"network.cidr: {cidr} is not a host's address", remedy="write it as 192.168.1.11/24")
-    gateway, dns = (
-        values.parsed(key, ipaddress.ip_address) if key in given else None for key in ("network.gateway", "network.dns")
-    )
-    if gateway and gateway not in cidr.network and not (gateway.version == cidr.version == 6 and gateway.is_link_local):
-        raise InvalidInput(f"network.gateway: {gateway} is outside {cidr.network}", field="network.gateway")
-    if gateway == cidr.ip:
-        raise InvalidInput(f"network.gateway: {gateway} is the host's own address", field="network.gateway")
-    return StaticNetwork(cidr, gateway, dns)
+    cidr = values.parsed("network.cidr", parse_cidr)
+    gateway = values.parsed("network.gateway", lambda text: parse_gateway(text, cidr), "")
+    return Addresses(cidr, gateway, values.parsed("network.dns", parse_name_servers, ""))
 
 
-def _disk(values: _Values) -> Filter | str:
+def _vlan(values: _Values) -> int:
+    if type(number := values.values.get("network.vlan")) is int:
+        values.values["network.vlan"] = str(number)
+    return values.parsed("network.vlan", parse_vlan, "")
+
+
+def _nic_names(values: _Values) -> dict[str, str] | None:
+    key = f"{PINNING}.mapping"
+    given = values.get(key, dict, {})
+    if not values.get(f"{PINNING}.enabled", bool, True):
+        if given:
+            raise InvalidInput(f"{key} is not used without pinning", field=key, remedy="set enabled = true")
+        return None
+    names = {mac.strip().lower().replace("-", ":"): name for mac, name in given.items()}
+    for mac, name in names.items():
+        if not MAC.fullmatch(mac):
+            raise InvalidInput(
+                f"{key}: invalid MAC address {mac!r}", field=key, remedy='write "a0:36:9f:0a:b3:82" = "lan0"'
+            )
+        if not isinstance(name, str) or not _NIC_NAME.fullmatch(name):
+            remedy = "use 2 to 15 letters, digits and underscores, but not lo, ethN, bondN or vmbrN"
+            raise InvalidInput(f"{key}: invalid name {name!r}", field=key, remedy=remedy)
+    if len(set(names.values())) != len(given):
+        raise InvalidInput(f"{key} has a name or a MAC address twice", field=key)
+    return names
+
+
+def _disks(values: _Values, *, is_mirrored: bool) -> Filter | tuple[str, ...]:
     needs_all = values.choice("disk-setup.filter-match", ["any", "all"], "any") == "all"
     key = values.one_of("disk-setup.disk-list", "disk-setup.filter")
     if key == "disk-setup.filter" and (found := values.filter(key, needs_all=needs_all)):
         return found
-    names = values.texts("disk-setup.disk-list")
-    if len(names) != 1:
-        raise InvalidInput(f"{key} must select exactly one disk", field=key, remedy='write disk-list = ["sda"]')
-    return names[0].removeprefix("/dev/")
+    names = tuple(name.removeprefix("/dev/") for name in values.texts("disk-setup.disk-list"))
+    if len(names) != 1 + is_mirrored or len(set(names)) != len(names) or not all(names):
+        raise InvalidInput(
+            f"{key} must select exactly {'two disks for a mirror' if is_mirrored else 'one disk'}",
+            field=key,
+            remedy='write disk-list = ["sda"], or disk-list = ["sda", "sdb"] with mdadm.raid = "raid1"',
+        )
+    return names
 
 
 def _sizes(values: _Values) -> dict[str, float]:

@@ -3,16 +3,22 @@
 Their texts are in component/kvorum-install.templates.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
-from typing import TextIO
+from typing import Any, TextIO, TypeVar
 
 from kvorum.errors import InvalidInput, KvorumError
 
-from .answers import check_password
-from .plan import MIN_DISK_GIB, Disk, Plan
+from . import answers
+from .answers import Addresses, check_password
+from .network import Nic, first_with_link
+from .plan import MIN_DISK_GIB, Disk, Plan, can_mirror
 
+T = TypeVar("T")
 BACK = "30"
+# The first choice of the questions for a second disk or NIC.
+NONE = "none"
 
 
 class WentBack(Exception):
@@ -60,6 +66,16 @@ class Debconf:
         )
         self.send("CAPB", "backup")
 
+    @contextmanager
+    def busy(self, step: str) -> Iterator[None]:
+        """Show a progress bar for the duration of the block."""
+        self.send("PROGRESS", "START", "0", "100", "kvorum/progress")
+        try:
+            self.progress(0, step)
+            yield
+        finally:
+            self.send("PROGRESS", "STOP")
+
     def progress(self, percent: int, step: str) -> None:
         self.substitute("kvorum/progress-step", STEP=step)
         self.send("PROGRESS", "INFO", "kvorum/progress-step")
@@ -67,7 +83,10 @@ class Debconf:
 
 
 def in_order(steps: Sequence[Callable[[], None]]) -> None:
-    """Run steps, returning to the previous one when the user goes back. Raises WentBack from the first."""
+    """Run steps, returning to the previous one when the user goes back. Raises WentBack from the first.
+
+    Every step must ask something, or the user could not go back past it.
+    """
     index = 0
     while index < len(steps):
         try:
@@ -107,27 +126,90 @@ def ask_time_zone(debconf: Debconf) -> str:
     return area
 
 
-def ask_disk(debconf: Debconf, disks: Sequence[Disk]) -> Disk:
-    labels = (f"{disk.summary.replace(', ', '  ')[:40]}  [{disk.usage[:24]}]" for disk in disks)
-    values = _choices(disk.name for disk in disks)
-    name = debconf.ask("disk", VALUES=values, CHOICES=_choices(labels), MINIMUM=str(MIN_DISK_GIB))
-    return next(disk for disk in disks if disk.name == name)
+def ask_text(debconf: Debconf, name: str, parse: Callable[[str], T]) -> T:
+    """Ask until `parse` accepts the answer."""
+    while True:
+        try:
+            return parse(debconf.ask(name).strip())
+        except InvalidInput as error:
+            debconf.show_error("Correct the answer", error)
+        except ValueError as error:
+            debconf.show_error("Correct the answer", InvalidInput(str(error)))
+
+
+def ask_ports(debconf: Debconf, nics: Sequence[Nic]) -> tuple[tuple[Nic, ...], str]:
+    """Return the chosen NICs, and the mode of their bond if there are two."""
+    debconf.send("SET", "kvorum/nic", first_with_link(nics).name)
+    by_name, labels = {nic.name: nic for nic in nics}, {nic.name: nic.summary for nic in nics}
+    while True:
+        first = _select(debconf, "nic", labels)
+        others = {name: label for name, label in labels.items() if name != first}
+        try:
+            if not others or (second := _select(debconf, "bond", {NONE: "No bond", **others})) == NONE:
+                return (by_name[first],), ""
+            return (by_name[first], by_name[second]), debconf.ask("bond-mode")
+        except WentBack:
+            continue
+
+
+def propose(debconf: Debconf, offered: Addresses | None) -> None:
+    """Fill in the answers of `ask_addresses`."""
+    if offered:
+        debconf.send("SET", "kvorum/address", str(offered.cidr))
+        debconf.send("SET", "kvorum/gateway", str(offered.gateway or ""))
+        debconf.send("SET", "kvorum/dns", " ".join(map(str, offered.dns)))
+    note = "The network offered this address. Reserve it in the DHCP server, or enter one outside its range."
+    debconf.substitute("kvorum/address", OFFER=note if offered else "No DHCP server has answered.")
+
+
+def ask_addresses(debconf: Debconf) -> Addresses:
+    given: dict[str, Any] = {}
+    in_order(
+        [
+            lambda: given.update(cidr=ask_text(debconf, "address", answers.parse_cidr)),
+            lambda: given.update(
+                gateway=ask_text(debconf, "gateway", lambda text: answers.parse_gateway(text, given["cidr"]))
+            ),
+            lambda: given.update(dns=ask_text(debconf, "dns", answers.parse_name_servers)),
+        ]
+    )
+    return Addresses(**given)
+
+
+def ask_disks(debconf: Debconf, disks: Sequence[Disk]) -> tuple[Disk, ...]:
+    """Return the system disk, or the two of a mirror."""
+    by_name = {disk.name: disk for disk in disks}
+    labels = {disk.name: f"{disk.summary.replace(', ', '  ')[:40]}  [{disk.usage[:24]}]" for disk in disks}
+    debconf.substitute("kvorum/disk", MINIMUM=str(MIN_DISK_GIB))
+    while True:
+        first = by_name[_select(debconf, "disk", labels)]
+        others = {disk.name: labels[disk.name] for disk in disks if disk != first and can_mirror(first, disk)}
+        try:
+            if not others or (second := _select(debconf, "mirror", {NONE: "No mirror", **others})) == NONE:
+                return (first,)
+            return first, by_name[second]
+        except WentBack:
+            continue
+
+
+def _select(debconf: Debconf, name: str, labels: Mapping[str, str]) -> str:
+    return debconf.ask(name, VALUES=_choices(labels), CHOICES=_choices(labels.values()))
 
 
 def confirm(debconf: Debconf, plan: Plan) -> None:
-    """Ask whether to erase the disk. Raises WentBack unless the user agrees."""
+    """Ask whether to erase the disks. Raises WentBack unless the user agrees."""
     debconf.send("SET", "kvorum/confirm", "false")
     answer = debconf.ask(
         "confirm",
-        PATH=plan.disk.path,
-        DISK=plan.disk.summary,
-        SERIAL=plan.disk.serial or "unknown",
-        CONTENTS=plan.disk.usage,
+        PATH=" and ".join(disk.path for disk in plan.disks),
+        DISK="; ".join(disk.summary for disk in plan.disks),
+        SERIAL="; ".join(disk.serial or "unknown" for disk in plan.disks),
+        CONTENTS="; ".join(disk.usage for disk in plan.disks),
         LAYOUT=plan.layout.summary,
         HOST=plan.fqdn,
-        NETWORK=f"{plan.network.cidr} on vmbr0, port {plan.network.nic}",
-        GATEWAY=plan.network.gateway or "none",
-        DNS=" ".join(plan.network.dns) or "none",
+        NETWORK=plan.network.summary,
+        GATEWAY=str(plan.network.addresses.gateway or "none"),
+        DNS=" ".join(map(str, plan.network.addresses.dns)) or "none",
         ZONE=plan.timezone,
     )
     if answer != "true":

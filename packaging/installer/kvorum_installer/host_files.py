@@ -1,7 +1,9 @@
 """Pure rendering of the files that make the prepared system one particular host."""
 
 from agent.network.links import GUEST_PORT
+from agent.network.pinned_names import link_files
 
+from .network import Network
 from .plan import BOOT_LABEL, POOL, Plan
 
 
@@ -9,19 +11,21 @@ def render(plan: Plan, *, boot_uuid: str, esp_uuid: str) -> dict[str, str]:
     """Return the content of each file, by its path below the root."""
     name, _, domain = plan.fqdn.partition(".")
     network = plan.network
-    resolver = [f"search {domain}"] * bool(domain) + [f"nameserver {address}" for address in network.dns]
+    cidr = network.addresses.cidr
+    resolver = [f"search {domain}"] * bool(domain) + [f"nameserver {address}" for address in network.addresses.dns]
     files = {
         "etc/hostname": f"{name}\n",
         "etc/hosts": _lines(
             "127.0.0.1 localhost",
-            f"{network.cidr.ip} {' '.join(dict.fromkeys([plan.fqdn, name]))}",
+            f"{cidr.ip} {' '.join(dict.fromkeys([plan.fqdn, name]))}",
             "",
             "::1 localhost ip6-localhost ip6-loopback",
             "ff02::1 ip6-allnodes",
             "ff02::2 ip6-allrouters",
         ),
         "etc/resolv.conf": _lines(*resolver),
-        "etc/network/interfaces": _interfaces(plan),
+        "etc/network/interfaces": _interfaces(network),
+        **link_files(network.macs, network.names),
         "etc/fstab": _lines(
             f"/dev/mapper/{plan.volume_group}-root / ext4 errors=remount-ro 0 1",
             f"# Keep the label {BOOT_LABEL}: the installer image recognizes this host by it.",
@@ -32,7 +36,7 @@ def render(plan: Plan, *, boot_uuid: str, esp_uuid: str) -> dict[str, str]:
         # agetty fills in the bridge's current address.
         "etc/issue.d/kvorum.issue": _lines(
             "Kvorum: open "
-            + (r"https://[\6{vmbr0}]:8006/" if network.cidr.version == 6 else r"https://\4{vmbr0}:8006/")
+            + (r"https://[\6{%s}]:8006/" if cidr.version == 6 else r"https://\4{%s}:8006/") % network.interface
             + " in a browser and log in as root.",
             "",
         ),
@@ -40,7 +44,11 @@ def render(plan: Plan, *, boot_uuid: str, esp_uuid: str) -> dict[str, str]:
     }
     if plan.layout.pool:
         files["var/lib/kvorum/local-storage.cfg"] = _lines(
-            "lvmthin: local-lvm", f"\tthinpool {POOL}", f"\tvgname {plan.volume_group}", "\tcontent images,rootdir"
+            "lvmthin: local-lvm",
+            f"\tthinpool {POOL}",
+            f"\tvgname {plan.volume_group}",
+            "\tcontent images,rootdir",
+            "\ttrash-days 1",
         )
     if plan.keyboard:
         files["etc/default/keyboard"] = plan.keyboard
@@ -53,24 +61,37 @@ def keyboard(layout: str, variant: str) -> str:
     return _lines('XKBMODEL="pc105"', f'XKBLAYOUT="{layout}"', f'XKBVARIANT="{variant}"', 'XKBOPTIONS=""')
 
 
-def _interfaces(plan: Plan) -> str:
-    network = plan.network
+def _interfaces(network: Network) -> str:
+    addresses, ports = network.addresses, network.port_names
+    static = [
+        f"auto {network.interface}",
+        f"iface {network.interface} {'inet6' if addresses.cidr.version == 6 else 'inet'} static",
+        f"\taddress {addresses.cidr}",
+        # ifupdown2 takes a gateway to be on the link, also outside the prefix.
+        *[f"\tgateway {addresses.gateway}"] * bool(addresses.gateway),
+    ]
+    bond = [
+        "auto bond0",
+        "iface bond0 inet manual",
+        f"\tbond-slaves {' '.join(ports)}",
+        f"\tbond-mode {network.bond_mode}",
+        "\tbond-miimon 100",
+        "",
+    ]
     return _lines(
         "auto lo",
         "iface lo inet loopback",
         "",
-        f"iface {network.nic} inet manual",
-        "",
-        "auto vmbr0",
-        f"iface vmbr0 {'inet6' if network.cidr.version == 6 else 'inet'} static",
-        f"\taddress {network.cidr}",
-        *[f"\tgateway {network.gateway}"] * bool(network.gateway),
-        f"\tbridge-ports {network.nic}",
+        *(f"iface {port} inet manual\n" for port in ports),
+        *bond * bool(network.bond_mode),
+        *(["auto vmbr0", "iface vmbr0 inet manual"] if network.vlan else static),
+        f"\tbridge-ports {'bond0' if network.bond_mode else ports[0]}",
         # systemd would make up an address, which DHCP reservations and providers' MAC filters do not know.
-        *[f"\thwaddress {network.mac}"] * bool(network.mac),
+        f"\thwaddress {network.ports[0].mac}",
         "\tbridge-stp off",
         "\tbridge-fd 0",
         f"\tbridge-ports-condone-regex {GUEST_PORT}",
+        *["\tbridge-vlan-aware yes", "\tbridge-vids 2-4094", "", *static] * bool(network.vlan),
         "",
         "source /etc/network/interfaces.d/*",
     )

@@ -1,27 +1,36 @@
-"""Runs programs, and reads the machine's disks and NICs without changing them."""
+"""Runs programs, and reads the machine's disks and NICs without writing to a disk."""
 
 import json
 import logging
 import os
-import re
 import subprocess
+import tempfile
+import time
 import zoneinfo
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 from kvorum.errors import InvalidInput, KvorumError
 
-from . import plan
-from .answers import MAX_BYTES
+from . import network, plan
+from .answers import MAX_BYTES, Addresses
+from .network import Nic
 
 log = logging.getLogger(__name__)
 
 MEDIUM = Path("/media")
 # The log, and copies of the files that Debian's steps wrote.
 STATE = Path("/run/installer")
-# The installer's udev has no rules for the device mapper, so LVM creates the device nodes itself.
-ENVIRONMENT = {"DM_DISABLE_UDEV": "1", "DEBIAN_FRONTEND": "noninteractive", "LVM_SUPPRESS_FD_WARNINGS": "1"}
+NICS = Path("/sys/class/net")
+LINK_WAIT_S = 10
+LEASE_WAIT_S = 40
+# The installer's udev has no rules for md or the device mapper, so mdadm and LVM create the device nodes themselves.
+ENVIRONMENT = {
+    "DM_DISABLE_UDEV": "1",
+    "MDADM_NO_UDEV": "1",
+    "DEBIAN_FRONTEND": "noninteractive",
+    "LVM_SUPPRESS_FD_WARNINGS": "1",
+}
 
 
 def run(*command: str | Path, stdin: str = "") -> str:
@@ -40,7 +49,7 @@ def run(*command: str | Path, stdin: str = "") -> str:
 
 def block_devices() -> Any:
     run("udevadm", "settle")
-    columns = "NAME,PATH,TYPE,SIZE,MODEL,SERIAL,RO,FSTYPE,LABEL,MOUNTPOINT"
+    columns = "NAME,PATH,TYPE,SIZE,MODEL,SERIAL,RO,LOG-SEC,FSTYPE,LABEL,MOUNTPOINT"
     return json.loads(run("lsblk", "--json", "--bytes", "--output", columns))["blockdevices"]
 
 
@@ -63,9 +72,71 @@ def udev_properties(device: str | Path) -> dict[str, str]:
     return dict(line.split("=", 1) for line in lines if "=" in line)
 
 
-def nics() -> dict[str, dict[str, str]]:
-    paths = sorted(path.parent for path in Path("/sys/class/net").glob("*/device"))
-    return {path.name: udev_properties(path) for path in paths}
+def nics() -> list[Nic]:
+    """Switch the NICs on, and describe them once one has a link."""
+    paths = sorted(path.parent for path in NICS.glob("*/device"))
+    for path in paths:
+        try:
+            run("ip", "link", "set", "dev", path.name, "up")
+        except KvorumError as error:
+            log.warning("%s", error.message)
+    for waited_s in range(LINK_WAIT_S):
+        # Copper ports negotiate for some seconds.
+        if all(map(_has_link, paths)) or (waited_s >= LINK_WAIT_S / 2 and any(map(_has_link, paths))):
+            break
+        time.sleep(1)
+    return [
+        Nic(
+            path.name,
+            (path / "address").read_text().strip(),
+            has_link=_has_link(path),
+            has_own_mac=(path / "addr_assign_type").read_text().strip() == "0",
+            properties=udev_properties(path),
+        )
+        for path in paths
+    ]
+
+
+def _has_link(nic: Path) -> bool:
+    try:
+        return (nic / "carrier").read_text().strip() == "1"
+    except OSError:
+        return False
+
+
+def offered_addresses(nic: str, vlan: int, wait_s: int = LEASE_WAIT_S) -> Addresses | None:
+    """Return a DHCP lease, or else what an IPv6 router advertises. The installation itself needs no network."""
+    if not vlan:
+        return _lease(nic, wait_s) or _advertised(nic)
+    run("ip", "link", "add", "link", nic, "name", "probe", "up", "type", "vlan", "id", str(vlan))
+    try:
+        return offered_addresses("probe", 0, wait_s)
+    finally:
+        run("ip", "link", "delete", "probe")
+
+
+def _lease(nic: str, wait_s: int) -> Addresses | None:
+    with tempfile.NamedTemporaryFile("r") as leases:
+        # With `true` as its script, dhclient configures nothing.
+        options = ["-d", "-cf", "/dev/null", "-sf", "/bin/true", "-lf", leases.name, "--no-pid"]
+        with subprocess.Popen(
+            ["timeout", str(wait_s), "dhclient", *options, nic],
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            errors="replace",
+        ) as process:
+            for line in process.stdout or ():
+                log.info("dhclient: %s", line.strip())
+                if line.startswith("bound to"):
+                    process.terminate()
+        return network.read_lease(Path(leases.name).read_text(errors="replace"))
+
+
+def _advertised(nic: str) -> Addresses | None:
+    links = json.loads(run("ip", "-6", "-json", "address", "show", "dev", nic))
+    routes = json.loads(run("ip", "-6", "-json", "route", "show", "default", "dev", nic))
+    return network.read_advertised([address for link in links for address in link["addr_info"]], routes)
 
 
 def memory_bytes() -> int:
@@ -82,19 +153,6 @@ def time_zones() -> set[str]:
 
 def installer_file(name: str) -> str:
     return (STATE / name).read_text() if (STATE / name).exists() else ""
-
-
-def network() -> plan.Network:
-    """Return the configuration that Debian's network step applied."""
-    *_, nic = "lo", *re.findall(r"(?m)^iface (\S+)", installer_file("interfaces"))
-    link = json.loads(run("ip", "-json", "address", "show", "dev", nic))[0]
-    routes = [
-        route
-        for family in ("-4", "-6")
-        for route in json.loads(run("ip", "-json", family, "route", "show", "default", "dev", nic))
-    ]
-    found = plan.read_network(nic, link["addr_info"], routes, installer_file("resolv.conf"))
-    return replace(found, mac=link.get("address", ""))
 
 
 def read_answer_file(path: Path) -> bytes:

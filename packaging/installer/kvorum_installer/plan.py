@@ -1,7 +1,5 @@
-"""Pure decisions of an installation: which disk and NIC, how large each volume, and what the host's files say."""
+"""Pure decisions of an installation: which disks, and how large each volume."""
 
-import fnmatch
-import ipaddress
 import itertools
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -9,18 +7,23 @@ from typing import Any
 
 from kvorum.errors import InvalidInput
 
-from .answers import Cluster, Filter, Interface
+from .answers import Cluster, Filter
+from .network import Network
 
 MIB, GIB = 2**20, 2**30
 MIN_DISK_GIB = 14
 MIN_ROOT_GIB = 6
 # Sizes in MiB. The overhead covers the partition table, the BIOS boot partition and LVM's header.
 ESP, BOOT, OVERHEAD = 512, 1024, 16
+# A mirror leaves some space unused, because a replacement of the same nominal size may be smaller. mdadm has a header too.
+MIRROR_SLACK, MIRROR_HEADER = 128, 136
 MIN_POOL = 1024
 ANSWER_LABEL = "KVORUM-AIS"
 # grub.cfg recognizes an installed system by this label.
 BOOT_LABEL = "kvorum-boot"
 POOL = "data"
+# The owner in the mirror's metadata. It is not the host's name, so that a later installation leaves old arrays alone.
+HOMEHOST = "kvorum-installer"
 
 
 @dataclass(frozen=True)
@@ -34,6 +37,7 @@ class Disk:
     contents: tuple[str, ...] = ()
     volume_groups: tuple[str, ...] = ()
     has_kvorum: bool = False
+    sector_size: int = 512
     # Why the disk cannot be installed on.
     obstacle: str = ""
 
@@ -67,22 +71,10 @@ class Layout:
         return f"{self.root / 1024:.0f} GiB for the system and local, {self.pool / 1024:.0f} GiB for local-lvm"
 
 
-@dataclass(frozen=True)
-class Network:
-    nic: str
-    cidr: Interface
-    gateway: str = ""
-    dns: tuple[str, ...] = ()
-    mac: str = ""
-
-    @property
-    def url(self) -> str:
-        return f"https://[{self.cidr.ip}]:8006/" if self.cidr.version == 6 else f"https://{self.cidr.ip}:8006/"
-
-
 @dataclass(frozen=True, kw_only=True)
 class Plan:
-    disk: Disk
+    # Two form a mirror.
+    disks: tuple[Disk, ...]
     layout: Layout
     volume_group: str
     fqdn: str
@@ -129,16 +121,12 @@ def list_disks(devices: Sequence[Mapping[str, Any]], volume_groups: Mapping[str,
             partitions=tuple(part["path"] for part in parts if part["type"] == "part"),
             contents=tuple(part["fstype"] for part in parts if part["fstype"]),
             volume_groups=tuple(sorted({volume_groups.get(part["path"], "") for part in parts} - {""})),
-            has_kvorum=any(part["label"] == BOOT_LABEL for part in parts),
+            has_kvorum=any(part["label"] in (BOOT_LABEL, f"{HOMEHOST}:{BOOT_LABEL}") for part in parts),
+            sector_size=device["log-sec"],
             obstacle=next((text for text, applies in obstacles.items() if applies), ""),
         )
         disks.append(disk)
     return disks
-
-
-def matches(wanted: Filter, properties: Mapping[str, str]) -> bool:
-    found = (key in properties and fnmatch.fnmatchcase(properties[key], text) for key, text in wanted.patterns.items())
-    return all(found) if wanted.needs_all else any(found)
 
 
 def describe_disks(disks: Sequence[Disk]) -> str:
@@ -146,53 +134,52 @@ def describe_disks(disks: Sequence[Disk]) -> str:
     return "; ".join(f"{disk.summary} ({note})" if note else disk.summary for disk, note in notes) or "none"
 
 
-def select_disk(disks: Sequence[Disk], wanted: Filter | str, properties: Mapping[str, Mapping[str, str]]) -> Disk:
-    """Return the only usable disk that the answer file selects. `properties` has udev's, by disk name."""
-    found = [
+def select_disks(
+    disks: Sequence[Disk], wanted: Filter | tuple[str, ...], properties: Mapping[str, Mapping[str, str]], count: int
+) -> tuple[Disk, ...]:
+    """Return the `count` usable disks that the answer file selects. `properties` has udev's, by disk name."""
+    found = tuple(
         disk
         for disk in disks
         if not disk.obstacle
-        and (disk.name == wanted if isinstance(wanted, str) else matches(wanted, properties[disk.name]))
-    ]
-    if len(found) != 1:
+        and (wanted.matches(properties[disk.name]) if isinstance(wanted, Filter) else disk.name in wanted)
+    )
+    if len(found) != count:
         raise InvalidInput(
-            f"disk-setup selects {len(found) or 'no'} usable disks, but must select one",
-            remedy=f"choose among: {describe_disks(found or disks)}",
+            f"disk-setup selects {len(found) or 'no'} usable disks, but must select {'one' if count == 1 else 'two'}",
+            remedy=f"choose among: {describe_disks(found if len(found) > count else disks)}",
         )
-    return found[0]
-
-
-def select_nic(wanted: Filter | None, properties: Mapping[str, Mapping[str, str]]) -> str:
-    """Return the only NIC that the answer file selects. `properties` has udev's, by NIC name."""
-    found = [name for name, own in properties.items() if wanted is None or matches(wanted, own)]
-    if len(found) != 1:
-        choices = (
-            f"{name} (ID_NET_NAME_MAC {own.get('ID_NET_NAME_MAC', 'unknown')})" for name, own in properties.items()
-        )
+    if not can_mirror(found[0], found[-1]):
         raise InvalidInput(
-            f"network.filter selects {len(found) or 'no'} NICs, but must select one",
-            remedy=f"set filter.ID_NET_NAME to one of: {', '.join(choices) or 'none found'}",
+            f"{found[0].name} and {found[-1].name} have sectors of different sizes",
+            remedy="mirror two disks of one kind",
         )
-    return found[0]
+    return found
 
 
-def name_volume_group(disks: Collection[Disk], chosen: Disk) -> str:
+def can_mirror(first: Disk, second: Disk) -> bool:
+    """Return whether the firmware can read the same EFI partition from either disk."""
+    return first.sector_size == second.sector_size
+
+
+def name_volume_group(disks: Collection[Disk], chosen: Collection[Disk]) -> str:
     """Return a name that no other disk uses, because a host cannot boot from an ambiguous one."""
-    taken = {name for disk in disks if disk != chosen for name in disk.volume_groups}
+    taken = {name for disk in disks if disk not in chosen for name in disk.volume_groups}
     names = itertools.chain(["kvorum"], (f"kvorum{number}" for number in itertools.count(1)))
     return next(name for name in names if name not in taken)
 
 
-def lay_out(disk_bytes: int, memory_bytes: int, sizes: Mapping[str, float]) -> Layout:
+def lay_out(disk_bytes: int, memory_bytes: int, sizes: Mapping[str, float], *, is_mirrored: bool = False) -> Layout:
     """Divide a disk. `sizes` has the answer file's limits in GiB. Raises InvalidInput if they leave too little."""
     given = {name: int(size * 1024) for name, size in sizes.items()}
     total = min(disk_bytes // MIB, given.get("hdsize", disk_bytes))
     if total < MIN_DISK_GIB * 1024:
         raise InvalidInput(f"disk-setup.lvm.hdsize must be at least {MIN_DISK_GIB}")
-    partition = total - ESP - BOOT - OVERHEAD
+    partition = total - ESP - BOOT - OVERHEAD - MIRROR_SLACK * is_mirrored
     swap = _extents(given.get("swapsize", min(memory_bytes // MIB, 8192, total // 16)))
     # Free space lets an administrator grow the root file system, or repair the pool's metadata.
     usable = partition - OVERHEAD - swap - given.get("minfree", min(16384, total // 32))
+    usable -= MIRROR_HEADER * is_mirrored
     share = usable if given.get("maxvz") == 0 else min(max(8192, usable // 4), 96 * 1024)
     root = _extents(min(share, usable, given.get("maxroot", share)))
     if root < MIN_ROOT_GIB * 1024:
@@ -216,25 +203,6 @@ def lay_out(disk_bytes: int, memory_bytes: int, sizes: Mapping[str, float]) -> L
 def _extents(size: int) -> int:
     """Round MiB down to LVM's extent size."""
     return size // 4 * 4
-
-
-def read_network(
-    nic: str, addresses: Sequence[Mapping[str, Any]], routes: Sequence[Mapping[str, Any]], resolv_conf: str
-) -> Network:
-    """Return what Debian's installer configured, from the NIC's addresses and default routes in `ip -json`."""
-    usable = [address for address in addresses if address.get("scope") == "global"]
-    if not usable:
-        raise InvalidInput("the network is not configured", remedy="choose 'Configure the network' in the menu")
-    # A router may have advertised IPv6 addresses and routes besides those that the user gave.
-    best = min(usable, key=lambda address: (address["family"] != "inet", address.get("dynamic", False)))
-    cidr = ipaddress.ip_interface(f"{best['local']}/{best['prefixlen']}")
-    gateways = [
-        route["gateway"]
-        for route in sorted(routes, key=lambda route: route.get("protocol") == "ra")
-        if "gateway" in route and ipaddress.ip_address(route["gateway"]).version == cidr.version
-    ]
-    dns = [words[1] for words in map(str.split, resolv_conf.splitlines()) if words[:-1] == ["nameserver"]]
-    return Network(nic, cidr, gateways[0] if gateways else "", tuple(dns))
 
 
 def kept_kernel_options(command_line: str) -> tuple[str, ...]:
