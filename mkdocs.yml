@@ -30,6 +30,7 @@ nav:
       - operating/snapshots.md
   - Storage and backup:
       - operating/storage.md
+      - operating/disks.md
       - operating/trash.md
       - operating/backup.md
       - operating/incremental-backup.md

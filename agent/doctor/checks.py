@@ -15,6 +15,8 @@ from kvorum.node import AGENT_PORT, GATEWAY_PORT, RAFT_PORT
 from .facts import PORTS, Facts
 
 GB, TB = 10**9, 10**12
+# The kernel and the firmware keep part of the installed memory.
+USABLE_MEMORY = 0.9
 EXPIRY_WARNING = timedelta(days=21)
 # The versions in Debian 12.
 MINIMUM_VERSIONS = {"QEMU": (7, 2), "libvirt": (9, 0), "LXC": (5, 0)}
@@ -80,9 +82,9 @@ def _cgroups(facts: Facts) -> list[Check]:
 def _memory(facts: Facts) -> Check:
     message = f"{facts.memory_bytes / GB:.1f} GB"
     recommended = 2 + facts.pooled_bytes / TB
-    if facts.memory_bytes < GB:
+    if facts.memory_bytes < USABLE_MEMORY * GB:
         return Check("memory", "failure", f"{message}; the minimum is 1 GB", "add memory")
-    if facts.memory_bytes < recommended * GB:
+    if facts.memory_bytes < USABLE_MEMORY * recommended * GB:
         reason = ", including 1 GB per TB of ZFS or Ceph storage" if facts.pooled_bytes else ""
         return Check("memory", "warning", f"{message}; {recommended:.1f} GB is recommended{reason}", "add memory")
     return Check("memory", "ok", message)
@@ -116,7 +118,8 @@ def _other_firewalls(facts: Facts) -> Check:
 def _time(facts: Facts) -> Check:
     if facts.is_clock_synchronized:
         return Check("time", "ok", "the clock is synchronized")
-    return Check("time", "warning", "the clock is not synchronized", "install chrony and check 'chronyc sources'")
+    fix = "check that 'chronyc sources' reaches a time server" if facts.has_chrony else "install chrony"
+    return Check("time", "warning", "the clock is not synchronized", fix)
 
 
 def _services(facts: Facts) -> Check:
@@ -129,12 +132,13 @@ def _services(facts: Facts) -> Check:
 def _ports(facts: Facts) -> Check:
     listed = ", ".join(map(str, PORTS))
     if facts.identity is None:
-        # Kvorum listens only after the node has created or joined a cluster.
-        if taken := sorted(facts.listening_ports & PORTS.keys()):
+        # Until the node has created or joined a cluster, Kvorum listens only for its set-up page.
+        own = {GATEWAY_PORT} if facts.is_gateway_running else set()
+        if taken := sorted((facts.listening_ports & PORTS.keys()) - own):
             return Check(
                 "ports", "failure", f"port {taken[0]} is in use", "find the program with 'ss -ltnp' and stop it"
             )
-        return Check("ports", "ok", f"{listed} are free")
+        return Check("ports", "ok", f"no other program uses {listed}")
     if silent := ", ".join(name for name, version in facts.peer_versions.items() if not version):
         fix = "check kvorum-agent and the firewall there"
         return Check("ports", "failure", f"cannot reach port {AGENT_PORT} of {silent}", fix)

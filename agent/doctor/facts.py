@@ -60,6 +60,8 @@ class Facts:
     # The invalid lines in the datacenter's and this node's firewall files.
     firewall_errors: list[str] = field(default_factory=list)
     is_clock_synchronized: bool = False
+    has_chrony: bool = False
+    is_gateway_running: bool = False
     listening_ports: frozenset[int] = frozenset()
     # Whether each service is running.
     services: dict[str, bool] = field(default_factory=dict)
@@ -109,6 +111,7 @@ def _read_host(paths: Paths) -> Facts:
         free_disk_bytes=shutil.disk_usage(next(path for path in paths.identity.parents if path.exists())).free,
         bridges=[one.name for one in host_facts.interfaces() if one.type == "bridge" and one.is_up],
         is_clock_synchronized=cluster_time.is_synchronized(),
+        has_chrony=bool(shutil.which("chronyc")),
         listening_ports=frozenset(int(row[1].rpartition(":")[2], 16) for row in tcp if row[3] == _TCP_LISTEN),
         services={name: _accepts(path) for name, path in sockets.items()}
         | {name: _is_locked(path) for name, path in locks.items()},
@@ -139,6 +142,8 @@ async def _read_programs(facts: Facts) -> None:
     for name, program in PROGRAMS.items():
         version = re.search(r"\d+(\.\d+)+", await _output(program, "--version"))
         facts.versions[name] = version[0] if version else ""
+    # It fails while another program has its port.
+    facts.is_gateway_running = (await _output("systemctl", "is-active", PORTS[GATEWAY_PORT])).strip() == "active"
     facts.firewall_conflicts = await find_conflicts()
     # Without this check, zpool would try to load the module.
     if _text("/sys/module/zfs/version"):

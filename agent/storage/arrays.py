@@ -59,7 +59,8 @@ def md_arrays() -> list[MdArray]:
         )
         done, _, total = _text(md / "sync_completed").partition(" / ")
         rebuilt = int(done) / (int(total) or 1) if total else 0.0
-        is_rebuilding = _text(md / "sync_action") == "recover"
+        # The kernel also reports `recover` while it only looks for a spare.
+        is_rebuilding = _text(md / "sync_action") == "recover" and any("spare" in one.flags for one in members)
         path = f"/dev/{md.parent.name}"
         arrays.append(
             MdArray(path, _text(md / "level"), int(_text(degraded) or 0), members, rebuilt if is_rebuilding else None)

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from agent.host.commands import run
-from agent.system import apt, systemd
+from agent.system import apt, repositories, systemd
 from agent.tasks import TaskHandle
 from kvorum.errors import CommandFailed, InvalidInput, Refused
 
@@ -59,6 +59,10 @@ async def check_installation(password: str) -> None:
 
 
 async def install(handle: TaskHandle, password: str) -> None:
+    try:
+        await repositories.add("contrib")
+    except Refused as error:
+        handle.log(f"cannot add Debian's component contrib, which has ZFS: {error.message}")
     await apt.refresh(handle.log)
     # The pattern matches nothing if Debian no longer has the headers of the running kernel.
     packages = [headers_package(), f"?exact-name(linux-headers-{os.uname().release})", "zfs-dkms", "zfsutils-linux"]

@@ -49,6 +49,8 @@ class Package:
     is_security: bool = False
     # dpkg's state, such as Installed or HalfConfigured.
     state: str = ""
+    # Whether any source has a version of it.
+    is_offered: bool = True
 
 
 async def refresh(log: Callable[[str], None] = lambda line: None) -> None:
@@ -170,3 +172,8 @@ async def changelog(name: str, version: str = "") -> str:
     if done.returncode:
         raise NotFound(f"no changelog for {package}: {first_error(done.stderr)}")
     return done.stdout[:CHANGELOG_MAX].decode(errors="replace")
+
+
+async def lacks_source(package: str) -> bool:
+    """Return whether a package is installed, but the package lists have no version of it."""
+    return any(not one.is_offered for one in await installed([package]))

@@ -53,6 +53,7 @@ def describe(plan: Any, records: Any, package: Any, change: str) -> dict[str, An
         "title": title,
         "description": " ".join("\n" if line.strip() == "." else line.strip() for line in text.splitlines()),
         "is_security": any(source.label == "Debian-Security" for source in sources),
+        "is_offered": any(one.downloadable for one in package.version_list),
         # The two other states only wait for triggers.
         "state": _STATES.get(package.current_state, "Installed"),
     }

@@ -1,4 +1,4 @@
-"""Reads apt's source files, and enables or disables their entries."""
+"""Reads apt's source files, enables or disables their entries, and adds Debian's optional components."""
 
 import asyncio
 import hashlib
@@ -22,6 +22,9 @@ FILE_MAX = 1 << 20
 TIMEOUT_S = 20.0
 # apt ignores files with other names.
 _NAME = re.compile(r"[\w:-][\w.:-]*\.(list|sources)", re.ASCII)
+_DEBIAN = re.compile(r".*/debian(-security)?(/|\.list)?")
+# The components of Debian that can be added, by handle.
+STANDARD = {"contrib": "Debian contrib, with ZFS", "non-free-firmware": "Debian firmware and CPU microcode"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,8 +45,7 @@ class SourceFile:
 
 async def load() -> list[SourceFile]:
     """Return the source files in the order in which apt reads them."""
-    command = ["apt-config", "shell", "MAIN", "Dir::Etc::sourcelist/f", "PARTS", "Dir::Etc::sourceparts/d"]
-    main, parts = (Path(one.partition("=")[2]) for one in shlex.split((await run(command, timeout_s=TIMEOUT_S)).text))
+    main, parts = await _locations()
 
     def read_all() -> list[SourceFile]:
         paths = [main, *sorted(path for path in parts.glob("*") if _NAME.fullmatch(path.name))]
@@ -66,9 +68,7 @@ def codename() -> str:
 
 async def set_enabled(path: str, index: int, enabled: bool | None, digest: str = "") -> None:
     """Enable or disable an entry; None only checks that it exists. Calls must not overlap."""
-    files = await load()
-    if digest and digest != digest_of(files):
-        raise StaleVersion("the repository files have changed since they were read", remedy="reload them and try again")
+    files = await _load_unchanged(digest)
     remedy = "see 'kvorum node repository list'"
     if (file := next((one for one in files if str(one.path) == path), None)) is None:
         raise NotFound(f"repository file {path[:200]!r} does not exist", remedy=remedy)
@@ -85,6 +85,64 @@ async def set_enabled(path: str, index: int, enabled: bool | None, digest: str =
     if enabled and (error := await _error_of_apt()):
         await asyncio.to_thread(_write, file.path, file.text)
         raise Refused(f"cannot enable entry {index} of {path}: {error}", remedy="correct the file on the node")
+
+
+def has_component(files: Sequence[SourceFile], component: str) -> bool:
+    return any(component in entry.components for _, entry in _debian_entries(files))
+
+
+async def add(component: str, digest: str = "") -> None:
+    """Add a component for the mirrors and suites of Debian that the node uses, unless it has it. Calls must not overlap."""
+    if component not in STANDARD:
+        raise InvalidInput(
+            f"unknown repository {component[:40]!r}", field="handle", remedy=f"use {', '.join(STANDARD)}"
+        )
+    files = await _load_unchanged(digest)
+    if has_component(files, component):
+        return
+    if not (entries := [(file, entry) for file, entry in _debian_entries(files) if "main" in entry.components]):
+        raise Refused("no source is recognizably Debian's", remedy=f"add {component} to its components on the node")
+    path = (await _locations())[1] / f"debian-{component}.sources"
+    if any(file.path == path for file in files):
+        raise Refused(f"{path} exists", remedy="enable its entries")
+    stanzas = []
+    for _, entry in entries:
+        # apt refuses entries for one suite that differ in these.
+        options = {key: values for key, values in entry.options.items() if key.lower() in ("signed-by", "trusted")}
+        fields = {"Types": ["deb"], "URIs": entry.uris, "Suites": entry.suites, "Components": [component], **options}
+        stanzas.append("".join(f"{key}: {' '.join(values)}\n" for key, values in fields.items()))
+    # An address can hold a password.
+    mode = min(stat.S_IMODE(file.path.stat().st_mode) for file, _ in entries)
+    await asyncio.to_thread(write_atomically, path, _encode("\n".join(stanzas)), mode=mode)
+    if error := await _error_of_apt():
+        await asyncio.to_thread(path.unlink)
+        raise Refused(f"cannot add {component}: {error}", remedy="add it to Debian's components on the node")
+
+
+def _debian_entries(files: Sequence[SourceFile]) -> list[tuple[SourceFile, Repository]]:
+    entries = ((file, entry) for file in files for entry in file.repositories if entry.enabled and "deb" in entry.types)
+    # Other vendors also have a directory named debian.
+    return [
+        (file, entry) for file, entry in entries if any(map(_DEBIAN.fullmatch, entry.uris)) and _has_debians_key(entry)
+    ]
+
+
+def _has_debians_key(entry: Repository) -> bool:
+    keys = [key for name, values in entry.options.items() if name.lower() == "signed-by" for key in values]
+    return all("debian-archive" in key for key in keys)
+
+
+async def _load_unchanged(digest: str) -> list[SourceFile]:
+    files = await load()
+    if digest and digest != digest_of(files):
+        raise StaleVersion("the repository files have changed since they were read", remedy="reload them and try again")
+    return files
+
+
+async def _locations() -> list[Path]:
+    """Return apt's main source file and its directory of further ones."""
+    command = ["apt-config", "shell", "MAIN", "Dir::Etc::sourcelist/f", "PARTS", "Dir::Etc::sourceparts/d"]
+    return [Path(one.partition("=")[2]) for one in shlex.split((await run(command, timeout_s=TIMEOUT_S)).text)]
 
 
 async def _error_of_apt() -> str:

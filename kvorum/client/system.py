@@ -50,6 +50,10 @@ class SystemApi:
         )
         self._call(self._stub.UpdateAptRepository, request)
 
+    def add_repository(self, handle: str, *, node: str = "") -> None:
+        """Add Debian's component `contrib` or `non-free-firmware`."""
+        self._call(self._stub.CreateAptRepository, pb.CreateAptRepositoryRequest(node=_node(node), handle=handle))
+
     def services(self, node: str = "") -> list[pb.SystemServiceState]:
         return list(self._call(self._stub.ListSystemServices, pb.ListSystemServicesRequest(node=_node(node))).services)
 

@@ -5,6 +5,7 @@ import re
 import shutil
 import socket
 import tempfile
+import time
 from pathlib import Path
 
 from host.group import output
@@ -17,6 +18,8 @@ ADDRESSES = {1: "10.0.2.11", 2: "10.0.2.15"}
 HARDWARE = tuple(word.replace("+aes", "+aes,+pclmulqdq") for word in KVM_HARDWARE)
 ROUTER_MAC = "52:55:0a:00:02:02"
 INSTALL_TIMEOUT_S = 2400
+# A screen that shows nothing new for this long holds an error or a question.
+STUCK_S = 480
 
 
 class Switch(Qemu):
@@ -45,6 +48,8 @@ class Machine(Host):
         self.switch, self.uefi, self.address = switch, uefi, ADDRESSES[number]
         self.directory.mkdir(parents=True, exist_ok=True)
         self.disks = []
+        # QEMU arguments that precede the NIC, and further options of the NIC.
+        self.cards, self.nic_options = [], ""
 
     def drive(self, name, device, *, size="", backing=None):
         """Create a disk, and return the QEMU arguments that attach it. Writes do not reach `backing`."""
@@ -52,6 +57,7 @@ class Machine(Host):
         file = self.directory / name
         output("qemu-img", "create", "-q", "-f", "qcow2" if backing else "raw", *source, file, *[size] * bool(size))
         drive = f"id={name},file={file},format={'qcow2' if backing else 'raw'},if=none,cache=unsafe,discard=unmap"
+        drive += ",detect-zeroes=unmap"
         return ["-drive", drive, "-device", f"{device},drive={name}"]
 
     def power_on(self, *hardware, clock=SLOW_CLOCK):
@@ -61,8 +67,9 @@ class Machine(Host):
         arguments += [
             "-serial",
             "chardev:console",
+            *self.cards,
             "-device",
-            f"virtio-net-pci,netdev=lan,romfile=,mac={self.mac('0')}",
+            f"virtio-net-pci,netdev=lan,romfile=,mac={self.mac('0')}{self.nic_options}",
         ]
         arguments += [
             "-netdev",
@@ -82,22 +89,38 @@ class Machine(Host):
         self.power_on(*media, "-no-reboot", clock=None)
 
     def wait_until_installed(self):
+        first_seen_s = {}
+
         def has_exited():
             try:
                 self.screenshot()
             except (OSError, StopIteration):
                 return not self.pid
+            first_seen_s.setdefault(
+                hash((self.directory / "screen.png").read_bytes() + self.console().encode()), time.monotonic()
+            )
+            if time.monotonic() - max(first_seen_s.values()) > STUCK_S:
+                self.monitor("sendkey alt-f4")
+                time.sleep(5)
+                self.screenshot("log.png")
+                raise AssertionError(f"the installer has stopped; see screen.png and log.png in {self.directory}")
             return False
 
         wait_for(has_exited, f"the installation; see {self.directory}/screen.png", INSTALL_TIMEOUT_S)
 
-    def adapt_to_emulation(self, disk):
+    def adapt_to_emulation(self, disk, *mirrors, options=""):
         """Add kernel options to the boot menu on an installed disk. Without them, the slow clock can cause a panic."""
         boot = json.loads(output("sfdisk", "--json", self.directory / disk))["partitiontable"]["partitions"][2]
-        script = 'mount -o "loop,offset=$1" "$2" "$0"; sed -i "/^\\s*linux\\s/s/$/ $3/" "$0/grub/grub.cfg"; umount "$0"'
+        script = 'mount -t ext4 -o "loop,offset=$1" "$2" "$0"; sed -i "/^\\s*linux\\s/s/$/ $3/" "$0/grub/grub.cfg"; umount "$0"'
         with tempfile.TemporaryDirectory() as mount:
-            arguments = (mount, str(boot["start"] * 512), self.directory / disk, EMULATION_OPTIONS)
+            arguments = (mount, str(boot["start"] * 512), self.directory / disk, f"{EMULATION_OPTIONS} {options}")
             output("unshare", "--mount", "sh", "-ec", script, *arguments)
+        for mirror in mirrors:
+            # The RAID superblock in the last 8 KiB of a member must stay its own.
+            start, size = boot["start"] * 512, boot["size"] * 512 - 8192
+            flags = "iflag=skip_bytes,count_bytes", "oflag=seek_bytes", "conv=notrunc", "status=none", "bs=4M"
+            files = f"if={self.directory / disk}", f"of={self.directory / mirror}"
+            output("dd", *files, f"skip={start}", f"seek={start}", f"count={size}", *flags)
 
     def ignore_false_resets(self):
         """Drop the resets with which QEMU's router answers the connections between hosts that it overhears on the hub."""
@@ -105,8 +128,8 @@ class Machine(Host):
         script = f"table inet hub {{\nchain input {{\ntype filter hook input priority -300; {rule}\n}}\n}}\n"
         wait_for(lambda: self.attempt("nft -f -", script).returncode == 0, f"ssh; see {self.directory}/console.log")
 
-    def screenshot(self):
-        self.qmp("screendump", {"filename": str(self.directory / "screen.png"), "format": "png"})
+    def screenshot(self, name="screen.png"):
+        self.qmp("screendump", {"filename": str(self.directory / name), "format": "png"})
 
     def wait_for_text(self, text):
         wait_for(lambda: text in self.console(), f"{text!r} in {self.directory}/console.log")

@@ -126,6 +126,8 @@ def test_an_empty_machine_becomes_a_node_that_runs_a_vm(first):
         *("n1.example.org", "10.0.2.11", "/usr/share/zoneinfo/Europe/Vienna")
     ]
     assert "via 10.0.2.2 dev vmbr0" in first.run("ip route show default")
+    assert first.run("ls /sys/class/net/vmbr0/brif; ! test -e /sys/class/net/lxcbr0") == "nic0"
+    assert first.run("sysctl -n kernel.keys.maxkeys net.ipv4.ip_forward").split() == ["2000", "0"]
     assert 'XKBLAYOUT="de"' in first.run("cat /etc/default/keyboard")
     assert "https://10.0.2.11:8006/" in first.run("cat /dev/vcs1")
     assert first.attempt("command -v cc gcc npm").stdout == ""

@@ -28,8 +28,9 @@ apt-get install -y -qq --no-install-recommends '?priority(important)'
 
 BUILD, INSTALL = manual.blocks(manual.section("docs/operating/install.md", "On a Debian host"))
 NETWORK = manual.block("docs/operating/install.md", "Create a bridge")
+# Only the installer image creates local-lvm.
 FIRST_VM = [
-    command
+    command.replace("local-lvm:", "local:")
     for heading in ("3. Download a cloud image", "4. Start a VM")
     for command in manual.block("docs/operating/getting-started.md", heading)
 ]

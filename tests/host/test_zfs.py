@@ -283,3 +283,27 @@ def test_a_confined_vm_is_backed_up_incrementally_and_restored_live(nodes, site)
         client.tasks.wait(client.guests.stop(vmid), timeout_s=600)
         client.tasks.wait(client.guests.delete(vmid), timeout_s=600)
     client.storages.remove("vault")
+
+
+def test_a_device_is_replaced_and_the_pool_removed(nodes):
+    n1, _ = nodes
+    disks = n1.node.disks
+
+    def problems():
+        return [one["cause"] for one in n1.api.cluster.health.get()["problems"] if one["kind"] == "array-degraded"]
+
+    n1.run("! zpool list pair || zpool destroy pair")
+    for disk in ("/dev/vdc", "/dev/vdd", "/dev/vde"):
+        n1.finish(disks.wipedisk.put(disk=disk))
+    n1.finish(disks.zfs.post(name="pair", devices="/dev/vdc,/dev/vdd", raidlevel="mirror", add_storage=1))
+    with pytest.raises(ResourceException, match="in use"):
+        disks.wipedisk.put(disk="/dev/vdc")
+    n1.run("echo kept >/pair/file; zpool offline pair vdd")
+    assert "serial n1-vdd" in wait_for(problems, "the degraded pool")[0].partition("Still working")[0]
+    n1.finish(disks.replace.post(pool="pair", disk="/dev/vde"))
+    assert (disks.zfs("pair").get()["state"], n1.run("cat /pair/file")) == ("ONLINE", "kept")
+    wait_for(lambda: not problems(), "the end of the problem")
+    n1.finish(disks.wipedisk.put(disk="/dev/vdd"))
+    n1.finish(disks.zfs("pair").delete(**{"cleanup-config": 1, "cleanup-disks": 1}))
+    assert {"/dev/vdc", "/dev/vdd", "/dev/vde"} <= {row["devpath"] for row in disks.list.get(type="unused")}
+    assert "pair" not in {row["storage"] for row in n1.api.storage.get()}

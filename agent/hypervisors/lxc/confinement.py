@@ -21,6 +21,11 @@ class DeviceNumber:
     minor: int
 
 
+def has_apparmor() -> bool:
+    enabled = Path("/sys/module/apparmor/parameters/enabled")
+    return enabled.exists() and enabled.read_text().startswith("Y")
+
+
 def confinement_lines(config: GuestConfig, id_map: IdMap, includes: Path, *, has_apparmor: bool) -> list[str]:
     """Return the settings for `unprivileged` and `features`. LXC's common.conf provides the seccomp filter."""
     features = parse_properties(config.get("features", ""), field="features")

@@ -49,7 +49,7 @@ from .config import (
     mounted_at,
     start_cgroup,
 )
-from .confinement import DeviceNumber, device_path
+from .confinement import DeviceNumber, device_path, has_apparmor
 from .exits import ExitWatcher, tail
 from .identity import IdMap, host_ids, is_unprivileged
 from .log import first_error, signal_number
@@ -397,12 +397,11 @@ class LxcDriver:
         layout = cgroups.read_layout()
         others = cgroups.names(layout, _CONTAINER_PREFIX) if "cores" in guest.config else set()
         memory = layout.v1.get("memory")
-        enabled = Path("/sys/module/apparmor/parameters/enabled")
         return LxcHost(
             v1_controllers=frozenset(layout.v1),
             v2_controllers=layout.v2_controllers,
             counts_swap=memory is not None and (memory / "memory.memsw.limit_in_bytes").exists(),
-            has_apparmor=enabled.exists() and enabled.read_text().startswith("Y"),
+            has_apparmor=has_apparmor(),
             cpus=tuple(sorted(os.sched_getaffinity(0))),
             cpu_users=cgroups.cpu_users(layout, others - {container_cgroup(guest.vmid)}),
             id_map=self._id_map,

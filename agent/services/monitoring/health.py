@@ -15,9 +15,10 @@ from agent.access.authz.requirements import perm
 from agent.access.authz.rules.availability.ha import READS_HA
 from agent.ha import admission
 from agent.ha.status import HaSnapshot, HaSnapshotReader
-from agent.health import acknowledgements, cluster_checks, cluster_rules, node_checks
+from agent.health import acknowledgements, cluster_checks, cluster_rules, disk_checks, node_checks
 from agent.health.acknowledgements import COMMENT_MAX, Acknowledgement
 from agent.health.model import Finding, Severity, sentence, title_of
+from agent.health.source_check import SourceCheck
 from agent.health.store_check import StoreCheck
 from agent.notifications.dispatcher import Dispatcher
 from agent.notifications.watching import NotificationWatcher
@@ -45,6 +46,11 @@ def register(registry: Registry) -> None:
         node_checks.CertificateCheck(context),
         node_checks.RebootCheck(context),
         node_checks.HostCheck(context),
+        disk_checks.SmartCheck(context),
+        disk_checks.ArrayCheck(context),
+        disk_checks.ZfsCheck(context),
+        disk_checks.ThinPoolCheck(context, host),
+        SourceCheck(context),
     ]
     monitor.cluster_checks += [
         cluster_checks.BackupCheck(host),

@@ -97,7 +97,22 @@ class SystemService(NodeRpcService, rpc.SystemServiceServicer):
     @on_node
     async def ListAptRepositories(self, request: pb.ListAptRepositoriesRequest, context: Any) -> Any:
         files = await repositories.load()
-        return pb.ListAptRepositoriesResponse(files=map(_source_file, files), digest=repositories.digest_of(files))
+        standard = (
+            pb.StandardAptRepository(handle=handle, title=title, enabled=repositories.has_component(files, handle))
+            for handle, title in repositories.STANDARD.items()
+        )
+        return pb.ListAptRepositoriesResponse(
+            files=map(_source_file, files), digest=repositories.digest_of(files), standard=standard
+        )
+
+    @on_node
+    async def CreateAptRepository(self, request: pb.CreateAptRepositoryRequest, context: Any) -> Any:
+        async def add() -> None:
+            async with self._editing:
+                await repositories.add(request.handle, request.digest)
+
+        await asyncio.shield(add())
+        return pb.CreateAptRepositoryResponse()
 
     @on_node
     async def UpdateAptRepository(self, request: pb.UpdateAptRepositoryRequest, context: Any) -> Any:
@@ -215,6 +230,7 @@ class SystemService(NodeRpcService, rpc.SystemServiceServicer):
 
 def _package(package: apt.Package) -> pb.SystemPackage:
     values = asdict(package)
+    del values["is_offered"]
     return pb.SystemPackage(
         security=values.pop("is_security"), needs_reboot=bool(reboot.needed_after([package])), **values
     )

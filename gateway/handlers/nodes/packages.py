@@ -81,7 +81,10 @@ def _repositories(response: pb.ListAptRepositoriesResponse) -> Value:
             for index, one in enumerate(file.repositories)
             if one.warning
         ],
-        "standard-repos": [],
+        "standard-repos": [
+            {"handle": one.handle, "name": one.title, **({"status": 1} if one.enabled else {})}
+            for one in response.standard
+        ],
     }
 
 
@@ -114,7 +117,7 @@ _REPOSITORIES = {
     "files": many(record(_FILE)),
     "errors": many(record({"path": text(), "error": text()})),
     "infos": many(record(dict.fromkeys(("path", "index", "property", "kind", "message"), text()))),
-    "standard-repos": many(record({"handle": text(), "name": text()}), "Always empty"),
+    "standard-repos": many(record({"handle": text(), "name": text(), "status": flag("Enabled", optional=True)})),
 }
 _DIGEST = text("Fail if the files have changed since this digest was read", optional=True, max_length=80)
 
@@ -150,6 +153,11 @@ OPERATIONS = (
         parameters={"path": text("The repository's file", max_length=4096), "digest": _DIGEST,
                     "index": integer("Its position in the file, from 0", minimum=0, maximum=1 << 20),
                     "enabled": flag(optional=True)},
+        fields={"digest": "digest"},
+    ),
+    rpc_operation(
+        "PUT", f"{_APT}/repositories", "SystemService/CreateAptRepository", "Add a standard repository",
+        parameters={"handle": text("contrib or non-free-firmware", max_length=80), "digest": _DIGEST},
         fields={"digest": "digest"},
     ),
     rpc_operation(

@@ -1,5 +1,7 @@
 """`kvorum network`: a node's interfaces, DNS and hosts file."""
 
+import os
+import subprocess
 import sys
 from typing import TextIO
 
@@ -12,6 +14,7 @@ from kvorum.cli.output import output_option
 from kvorum.cli.progress import finish
 from kvorum.cli.session import Session
 from kvorum.cli.storages.storage_disks import node_option
+from kvorum.errors import PermissionDenied
 
 ROLLBACK_S = 60
 _STAGED = "staged; see 'kvorum network diff', then run 'kvorum network apply'"
@@ -42,6 +45,19 @@ def _apply(session: Session, node: str, rollback: int | None) -> None:
         click.echo(f"It is rolled back in {rollback} s without 'kvorum network confirm{node and f' --node {node}'}'.")
         if sys.stdin.isatty() and click.confirm("Check that you can open a new connection. Confirm now?"):
             session.client.network.confirm(node=node)
+
+
+@network.command("pin-names")
+def _pin_names() -> None:
+    """Name this host's NICs by MAC address from the next boot on.
+
+    Run it on the node, as root. NICs with names like enp3s0, which change when a PCIe card is added, become nic0, nic1
+    and so on, also in /etc/network/interfaces. Reboot afterwards.
+    """
+    if os.geteuid() != 0:
+        raise PermissionDenied("pinning names requires root", remedy="use sudo")
+    # The command line cannot import the agent. -P keeps the working directory off the module path.
+    sys.exit(subprocess.run([sys.executable, "-P", "-m", "agent.network.pin"], check=False).returncode)
 
 
 @network.command("list")

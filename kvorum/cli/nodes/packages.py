@@ -97,7 +97,7 @@ def reboot_required(session: Session, name: str, output: str) -> None:
 
 @click.group()
 def repository() -> None:
-    """List, enable and disable a node's apt repositories."""
+    """List, add, enable and disable a node's apt repositories."""
 
 
 @repository.command("list")
@@ -116,6 +116,21 @@ def list_repositories(session: Session, node: str, output: str) -> None:
     problems = [(file.path, file.error) for file in found.files] + [(path, one.warning) for path, _, one in entries]
     notes = (printable(f"warning: {path}: {problem}") for path, problem in problems if problem)
     print_result(output, found, rows=rows, columns=("file", "index", "enabled", *lists), notes=notes)
+
+
+@repository.command("add")
+@click.argument("handle")
+@node_option
+@click.pass_obj
+def _add_repository(session: Session, handle: str, node: str) -> None:
+    """Add Debian's component contrib or non-free-firmware.
+
+    \b
+    Example:
+      kvorum node repository add contrib
+    """
+    session.client.system.add_repository(handle, node=node)
+    click.echo(f"{handle} is enabled")
 
 
 def _add_switch(verb: str) -> None:

@@ -148,7 +148,7 @@ def add_nodes(reader):
 
 
 def test_the_commands_lead_from_one_host_to_a_failover(lab):
-    values = {"192.168.1.11": lab.node("n1").address, NFS: "path=/srv/shared shared=1"}
+    values = {"192.168.1.11": lab.node("n1").address, NFS: "path=/srv/shared shared=1", "local-lvm:": "local:"}
     reader = Reader(lab, "getting-started.md", values)
     identify = "cat note /proc/sys/kernel/random/boot_id; sync"
     with client_of(lab.node("n1")) as client:

@@ -7,18 +7,22 @@ DIRECTORY is named after the VMID, holds the guest config and receives the warni
 import sys
 from pathlib import Path
 
+from agent.hypervisors.lxc.confinement import has_apparmor
 from kvorum.config.guest import GuestConfig
 from kvorum.ids import parse_vmid
 
 from . import CONFIG_FILE, WARNINGS_FILE
-from .system import configure
+from .system import configure, nesting_warnings
 from .tree import RootTree
 
 
 def main() -> None:
     directory, root = map(Path, sys.argv[1:3])
     config = GuestConfig.parse((directory / CONFIG_FILE).read_text(errors="replace"))
-    warnings = configure(RootTree(root, *map(int, sys.argv[3:5])), parse_vmid(directory.name), config)
+    tree = RootTree(root, *map(int, sys.argv[3:5]))
+    warnings = configure(tree, parse_vmid(directory.name), config)
+    if has_apparmor():
+        warnings += nesting_warnings(tree, config)
     (directory / WARNINGS_FILE).write_text("\n".join(warnings), errors="replace")
 
 

@@ -1,13 +1,14 @@
 """Applies a container's settings to its files, at creation and before each start."""
 
 import contextlib
+import re
 import shlex
 from pathlib import Path
 
-from agent.hypervisors.lxc.identity import hostname, nameservers, terminal_count
+from agent.hypervisors.lxc.identity import hostname, is_unprivileged, nameservers, terminal_count
 from agent.hypervisors.lxc.network import interfaces
 from kvorum.config.guest import GuestConfig
-from kvorum.config.properties import split_list
+from kvorum.config.properties import parse_bool, parse_properties, split_list
 from kvorum.errors import KvorumError, NotFound, Unsupported
 from kvorum.ids import Vmid
 
@@ -20,6 +21,8 @@ from .version import PREFIX
 _HOST_ONLY_UNITS = ("sys-kernel-config.mount", "sys-kernel-debug.mount", "systemd-journald-audit.socket")
 # openSUSE's first boot would wait for answers on the console, and openEuler cannot mount its message queues.
 _MASKED_UNITS = {"opensuse": ("systemd-firstboot.service",), "openeuler": ("dev-mqueue.mount",)}
+_SYSTEMD_LIBRARIES = ("lib/systemd", "usr/lib/systemd", "usr/lib64/systemd", "usr/lib/x86_64-linux-gnu/systemd")
+_SANDBOXING_SYSTEMD = 242
 _INITTABS = {"alpine": render.inittab, "gentoo": render.sysv_inittab}
 # The stock unit waits for /dev/pts/N, but liblxc provides /dev/ttyN.
 _GETTY = f"""{render.HEADER}
@@ -48,6 +51,22 @@ def configure(tree: RootTree, vmid: Vmid, config: GuestConfig) -> list[str]:
         except (KvorumError, OSError) as error:
             warnings.append(f"{name} settings were not applied: {error}")
     return warnings
+
+
+def nesting_warnings(tree: RootTree, config: GuestConfig) -> list[str]:
+    """Warn about a systemd that sandboxes its services with mounts, which AppArmor denies a privileged container."""
+    features = parse_properties(config.get("features", ""), field="features")
+    if is_unprivileged(config) or parse_bool(features.get("nesting", "0"), field="features") or "entrypoint" in config:
+        return []
+    with contextlib.suppress(KvorumError, OSError):
+        names = " ".join(name for directory in _SYSTEMD_LIBRARIES for name in tree.names(directory))
+        found = re.search(r"libsystemd-shared-([0-9]{3})", names)
+        if found and int(found[1]) >= _SANDBOXING_SYSTEMD and tree.resolve("sbin/init").endswith("/systemd"):
+            return [
+                f"services of systemd {found[1]} can fail in a privileged container without nesting; "
+                "use an unprivileged container, or set features=nesting=1"
+            ]
+    return []
 
 
 def _hostname(tree: RootTree, vmid: Vmid, config: GuestConfig) -> None:

@@ -67,3 +67,10 @@ def test_a_watchdog_choice_that_matches_nothing_is_not_answered_with_softdog():
     facts = replace(HEALTHY, watchdog="none: no device matches KVORUM_WATCHDOG_DEVICE=ipmi_watchdog")
     (check,) = (check for check in evaluate(facts) if check.status != "ok")
     assert "/etc/default/kvorum" in check.fix and "modprobe softdog" not in check.fix
+
+
+def test_a_fresh_host_with_1_gib_has_no_failure():
+    fresh = {"identity": None, "listening_ports": frozenset({8006}), "memory_bytes": 953_872 * 1024}
+    for is_gateway_running, failures in ((True, []), (False, ["ports"])):
+        checks = evaluate(replace(HEALTHY, **fresh, is_gateway_running=is_gateway_running))
+        assert [check.name for check in checks if check.status == "failure"] == failures

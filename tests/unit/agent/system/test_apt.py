@@ -87,3 +87,12 @@ async def test_errors_hide_the_password_of_a_source(root):
 async def test_changelog_refuses_patterns_and_options(root, name, version):
     with pytest.raises(InvalidInput):
         await apt.changelog(name, version)
+
+
+async def test_a_package_that_no_source_offers_is_recognized(root):
+    root.publish("app", "1.0")
+    assert not await apt.lacks_source("app")
+    root.install("app")
+    assert not await apt.lacks_source("app")
+    (root.etc / "sources.list").write_text("")
+    assert await apt.lacks_source("app")

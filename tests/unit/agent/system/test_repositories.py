@@ -131,3 +131,20 @@ def test_an_edit_changes_only_its_entry(form, sample, data):
         assert [(one.uris, one.suites, one.enabled) for one in after] == [
             (one.uris, one.suites, one.enabled and one is not entry) for one in before
         ]
+
+
+async def test_a_component_is_added_for_debians_mirrors_only(root):
+    (root.etc / "sources.list").write_text(
+        "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://a.invalid/debian trixie main\n"
+        "deb http://a.invalid/debian-security/ trixie-security main\n"
+        "deb [signed-by=/etc/vendor.gpg] http://b.invalid/debian trixie main\n"
+    )
+    for _ in range(2):
+        await repositories.add("contrib")
+    fetched = re.findall(r"'(\S+)/contrib/binary-amd64/Packages", root.run("apt-get", "update", "--print-uris"))
+    assert fetched == ["http://a.invalid/debian/dists/trixie", "http://a.invalid/debian-security/dists/trixie-security"]
+    with pytest.raises(InvalidInput, match="unknown repository"):
+        await repositories.add("enterprise")
+    (root.etc / "sources.list").write_text("")
+    with pytest.raises(Refused, match="no source"):
+        await repositories.add("non-free-firmware")

@@ -14,6 +14,7 @@ RULES = service(
     ListPackageVersions=users(SEES_NODE),
     GetRebootStatus=users(SEES_NODE),
     ListAptRepositories=users(SEES_NODE),
+    CreateAptRepository=users_only(CHANGES_NODE),
     UpdateAptRepository=users_only(CHANGES_NODE),
     ListSystemServices=users(SEES_NODE),
     ControlSystemService=users_only(CHANGES_NODE),

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from agent.hypervisors.lxc.network import interfaces
 from agent.hypervisors.lxc.setup import render
 from agent.hypervisors.lxc.setup.credentials import RootLogin, reset_identity, set_login
-from agent.hypervisors.lxc.setup.system import configure
+from agent.hypervisors.lxc.setup.system import configure, nesting_warnings
 from agent.hypervisors.lxc.setup.tree import RootTree
 from kvorum.config import GuestConfig
 from kvorum.config.pending import effective
@@ -267,3 +267,13 @@ def test_a_container_from_an_older_release_keeps_its_files_until_it_is_marked(tr
     tree.write("etc/.kvorum-setup-2", "")
     configure(tree, 101, config)
     assert old_forms() == (False, False)
+
+
+@pytest.mark.parametrize(
+    ("systemd", "settings", "warns"),
+    [(257, "", True), (241, "", False), (257, "unprivileged: 1", False), (257, "features: nesting=1", False)],
+)
+def test_a_privileged_container_with_a_new_systemd_needs_nesting(tree, systemd, settings, warns):
+    tree.write(f"usr/lib/x86_64-linux-gnu/systemd/libsystemd-shared-{systemd}.so", "")
+    tree.symlink("sbin/init", "/usr/lib/systemd/systemd")
+    assert bool(nesting_warnings(tree, GuestConfig.parse(settings))) == warns
