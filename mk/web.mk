@@ -3,7 +3,7 @@
 
 WEB_MODULES := web/node_modules/.package-lock.json
 # Directories are included so that deleting a file also causes a rebuild.
-WEB_SOURCES := $(shell find web/src ! -name openapi.d.ts) $(shell find docs) mkdocs.yml $(wildcard web/*.html web/*.ts web/manual/*.*) kvorum/config/os_presets.json
+WEB_SOURCES := $(shell find web/src ! -name openapi.d.ts) $(shell find docs) mkdocs.yml $(wildcard web/*.html web/*.ts web/locales/*.po web/manual/*.*) kvorum/config/os_presets.json
 
 demo test soak: web
 check: check-web

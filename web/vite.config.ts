@@ -1,6 +1,7 @@
 import { readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";
 import { gzipSync } from "node:zlib";
+import { po } from "gettext-parser";
 import { defineConfig, type Plugin } from "vite";
 
 /** Write a .gz file beside each asset, so that the gateway never compresses at run time. */
@@ -42,8 +43,22 @@ const usedIcons: Plugin = {
   },
 };
 
+/** Turn a gettext catalogue into a module in ttag's compact format, without its untranslated entries. */
+const catalogues: Plugin = {
+  name: "catalogues",
+  transform(code, id) {
+    if (!id.endsWith(".po")) return null;
+    const { headers, translations } = po.parse(code);
+    const contexts = Object.entries(translations).map(([context, entries]) => {
+      const translated = Object.values(entries).filter(({ msgid, msgstr }) => msgid && msgstr.every(Boolean));
+      return [context, Object.fromEntries(translated.map(({ msgid, msgstr }) => [msgid, msgstr]))];
+    });
+    return `export default ${JSON.stringify({ headers, contexts: Object.fromEntries(contexts) })}`;
+  },
+};
+
 export default defineConfig({
-  plugins: [usedIcons, licenses, precompress],
+  plugins: [catalogues, usedIcons, licenses, precompress],
   resolve: { alias: { "@": fileURLToPath(new URL("src", import.meta.url)) } },
   build: {
     outDir: "../gateway/static",

@@ -1,5 +1,7 @@
 /** The REST client. */
+
 import { signal } from "@preact/signals";
+import { t } from "@/lib/i18n";
 import { plainText } from "@/lib/problems";
 import { expired, session } from "./credentials";
 
@@ -80,9 +82,9 @@ export async function send<T = unknown>({ method, path, params }: ApiRequest): P
     body: hasBody ? encode(params) : undefined,
     signal: method === "GET" ? AbortSignal.timeout(READ_TIMEOUT_MS) : undefined,
   }).catch(() => {
-    throw new ApiError(`Cannot reach ${location.host}. Check the connection and try again.`);
+    throw new ApiError(t`Cannot reach ${location.host}. Check the connection and try again.`);
   });
-  const body = await response.json().catch(() => ({ message: `Invalid response (HTTP ${response.status})` }));
+  const body = await response.json().catch(() => ({ message: t`Invalid response (HTTP ${response.status})` }));
   // The gateway delays a 401, so it may arrive after the user has logged in again.
   if (response.status === 401 && !LOGIN_PATH.test(path) && sentAs === session.peek()) expired.value = true;
   if (!body.success) {

@@ -1,5 +1,7 @@
 /** The current login. It is shared by all tabs and console windows. */
+
 import { signal } from "@preact/signals";
+import { verbatim } from "@/lib/i18n";
 import type { Result } from "./types";
 
 export type Login = Result<"/access/ticket", "post">;
@@ -28,7 +30,7 @@ export const expired = signal(false);
 
 function setCookie(value: string) {
   // biome-ignore lint/suspicious/noDocumentCookie: the Cookie Store API is missing from supported browsers
-  document.cookie = `PVEAuthCookie=${value}; Path=/; Secure; SameSite=Strict`;
+  document.cookie = verbatim(`PVEAuthCookie=${value}; Path=/; Secure; SameSite=Strict`);
 }
 
 export function storeLogin(login: Login) {

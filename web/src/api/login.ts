@@ -1,4 +1,5 @@
 /** Ticket renewal, logout and the OpenID redirect. */
+import { t } from "@/lib/i18n";
 import { del, get, post, send, url } from "./client";
 import { clearLogin, expired, type Login, session, storeLogin, ticket } from "./credentials";
 import type { Result } from "./types";
@@ -42,7 +43,7 @@ export async function finishOpenId(): Promise<Login> {
   const query = new URLSearchParams(location.search);
   history.replaceState(null, "", "/");
   location.hash = sessionStorage.getItem(RETURN_KEY) ?? "";
-  if (query.has("error")) throw new Error(`The identity provider refused the login: ${query.get("error")}`);
+  if (query.has("error")) throw new Error(t`The identity provider refused the login: ${query.get("error")}`);
   return send(
     post("/access/openid/login", {
       state: query.get("state"),

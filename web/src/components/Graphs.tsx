@@ -1,5 +1,6 @@
 import { useEffect, useRef } from "preact/hooks";
 import uPlot from "uplot";
+import { t } from "@/lib/i18n";
 import "uplot/dist/uPlot.min.css";
 import { useApi } from "@/api";
 import { bytes, dateTime, percent } from "@/lib/format";
@@ -21,7 +22,7 @@ const UNITS = {
   bytes: { format: bytes, leastMax: 1024, steps: { incrs: POWERS_OF_TWO } },
   rate: { format: (value: number) => `${bytes(value)}/s`, leastMax: 1024, steps: { incrs: POWERS_OF_TWO } },
 };
-const TIMEFRAMES = ["hour", "day", "week", "month", "year"] as const;
+const TIMEFRAMES = { hour: t`Hour`, day: t`Day`, week: t`Week`, month: t`Month`, year: t`Year` };
 // These colours are legible in both themes, so a theme change needs no redraw.
 const COLORS = ["#4c7cf3", "#14a392"];
 const AXIS = {
@@ -32,7 +33,7 @@ const AXIS = {
 };
 const HEIGHT = 160;
 
-const timeframe = preference<(typeof TIMEFRAMES)[number]>("timeframe", "hour");
+const timeframe = preference<keyof typeof TIMEFRAMES>("timeframe", "hour");
 
 const hasValues = (sample: Sample) => Object.keys(sample).length > 1;
 
@@ -54,7 +55,7 @@ function plotOptions(graph: Graph, width: number): uPlot.Options {
       { ...AXIS, ...steps, size: 66, values: (_plot, ticks) => ticks.map((tick) => format(tick)) },
     ],
     series: [
-      { label: "Time", value: (_plot, time) => dateTime(time) },
+      { label: t`Time`, value: (_plot, time) => dateTime(time) },
       ...Object.values(graph.series).map(
         (label, index): uPlot.Series => ({
           label,
@@ -90,7 +91,7 @@ function Plot({ graph, samples }: { graph: Graph; samples: Sample[] }) {
       plot.destroy();
     };
   }, [samples]);
-  return <div ref={box} class="plot" role="img" aria-label={`${graph.title} graph`} />;
+  return <div ref={box} class="plot" role="img" aria-label={t`${graph.title} graph`} />;
 }
 
 /** The usage history of the node, guest or storage at `path`. */
@@ -98,10 +99,10 @@ export function Graphs({ path, graphs }: { path: string; graphs: Graph[] }) {
   const query = useApi<Sample[]>(`${path}/rrddata`, { timeframe: timeframe.value }, { live: false, pollMs: 60_000 });
   return (
     <Card
-      title="Usage history"
+      title={t`Usage history`}
       toolbar={
         <Segmented
-          label="Period"
+          label={t`Period`}
           options={TIMEFRAMES}
           value={timeframe.value}
           onChange={(value) => {
@@ -113,7 +114,7 @@ export function Graphs({ path, graphs }: { path: string; graphs: Graph[] }) {
       <Loaded query={query}>
         {(samples) =>
           samples.filter(hasValues).length < 2 ? (
-            <Empty>Not enough samples have been recorded in this period.</Empty>
+            <Empty>{t`Not enough samples have been recorded in this period.`}</Empty>
           ) : (
             <div class="columns">
               {graphs.map((graph) => (

@@ -1,4 +1,5 @@
 import { CircleHelp } from "lucide-preact";
+import { t } from "@/lib/i18n";
 import topics from "./help.json";
 
 const TOPICS: Record<string, string> = topics;
@@ -8,7 +9,7 @@ export function HelpLink({ topic }: { topic: string }) {
   const [page, heading] = (TOPICS[topic] ?? TOPICS[topic.split("/")[1]] ?? "web-ui").split("#");
   const href = `/manual/operating/${page}.html${heading ? `#${heading}` : ""}`;
   return (
-    <a class="button icon-only" href={href} target="kvorum-manual" aria-label="Help" title="Help for this page">
+    <a class="button icon-only" href={href} target="kvorum-manual" aria-label={t`Help`} title={t`Help for this page`}>
       <CircleHelp />
     </a>
   );

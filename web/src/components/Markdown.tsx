@@ -1,11 +1,12 @@
 import DOMPurify from "dompurify";
 import { Marked } from "marked";
 import { useLayoutEffect, useRef } from "preact/hooks";
+import { verbatim } from "@/lib/i18n";
 import "./markdown.css";
 
 const TAGS =
-  `a abbr b blockquote br caption center code dd del details div dl dt em h1 h2 h3 h4 h5 h6 hr i img ins kbd li
-  mark ol p pre s samp small span strong sub summary sup table tbody td tfoot th thead tr u ul`.split(/\s+/);
+  verbatim(`a abbr b blockquote br caption center code dd del details div dl dt em h1 h2 h3 h4 h5 h6 hr i img ins kbd li
+  mark ol p pre s samp small span strong sub summary sup table tbody td tfoot th thead tr u ul`).split(/\s+/);
 const ATTRIBUTES = ["href", "title", "alt", "align", "colspan", "rowspan", "start", "open"];
 const LINK = /^(?:(?:https?|mailto|tel|ssh|sftp|ftp|smb|rdp|vnc|spice):|#\/)/i;
 

@@ -1,5 +1,6 @@
 import type { ComponentChildren } from "preact";
 import { get, put, useApi } from "@/api";
+import { t } from "@/lib/i18n";
 import { formatProperties, parseProperties } from "@/lib/properties";
 import { needs } from "@/state";
 import {
@@ -81,20 +82,26 @@ export function OptionsTable({ file, path, fields, renderers }: Props) {
   function actions(option: OptionDefinition): Action[] {
     const disabled = needs("/", "Sys.Modify");
     const reset = () =>
-      confirmAction(`Reset ${option.label}`, "The default applies again.", put(path, { delete: option.name }), "Reset");
+      confirmAction(
+        t`Reset ${option.label}`,
+        t`The default applies again.`,
+        put(path, { delete: option.name }),
+        t`Reset`,
+      );
     return [
-      ...(option.support === "applied" ? [{ label: "Edit", disabled, run: () => edit(path, option, fields) }] : []),
-      ...(isSet(option) ? [{ label: "Reset", disabled, run: reset }] : []),
+      ...(option.support === "applied" ? [{ label: t`Edit`, disabled, run: () => edit(path, option, fields) }] : []),
+      ...(isSet(option) ? [{ label: t`Reset`, disabled, run: reset }] : []),
     ];
   }
 
   function renderValue(option: OptionDefinition) {
-    if (!isSet(option)) return <span class="muted">Default{option.default && ` (${option.default})`}</span>;
+    if (!isSet(option))
+      return <span class="muted">{option.default ? t`Default (${option.default})` : t`Default`}</span>;
     const text = storedText(values?.[option.name]);
     return (
       <>
-        {option.secret ? "Hidden" : (renderers?.[option.name]?.(text) ?? text)}{" "}
-        {option.support !== "applied" && <Badge tone="warning">No effect</Badge>}
+        {option.secret ? t`Hidden` : (renderers?.[option.name]?.(text) ?? text)}{" "}
+        {option.support !== "applied" && <Badge tone="warning">{t`No effect`}</Badge>}
       </>
     );
   }
@@ -109,14 +116,14 @@ export function OptionsTable({ file, path, fields, renderers }: Props) {
         </Notice>
       )}
       <Table
-        title="Options"
+        title={t`Options`}
         query={{ data: values && rows, error: error ?? definitions.error }}
         rowKey={({ name }) => name}
         actions={actions}
         columns={[
-          { title: "Setting", value: "label" },
-          { title: "Value", render: renderValue, wrap: true },
-          { title: "Description", value: "description", wrap: true, secondary: true },
+          { title: t`Setting`, value: "label" },
+          { title: t`Value`, render: renderValue, wrap: true },
+          { title: t`Description`, value: "description", wrap: true, secondary: true },
         ]}
       />
     </>

@@ -1,8 +1,10 @@
 /** Lists of health problems, each with a link to its fix. */
+
 import { CircleAlert, Info, TriangleAlert } from "lucide-preact";
 import { useState } from "preact/hooks";
 import { post, type Resource, send } from "@/api";
-import { dateTime, duration, plural } from "@/lib/format";
+import { dateTime, duration } from "@/lib/format";
+import { msgid, plural, t } from "@/lib/i18n";
 import { can, guests, link } from "@/state";
 import { type HealthProblem, loadHealth, problemsOf } from "@/state/health";
 import { Button, Card, openForm, showTask } from "@/ui";
@@ -15,37 +17,37 @@ const ICONS: Record<string, typeof Info> = { error: CircleAlert, warning: Triang
 
 /** By kind: the page of the problem's object, or a datacenter page, and its label. */
 const FIXES: Record<string, [page: string, label: string]> = {
-  "no-quorum": ["/cluster", "Show nodes"],
-  "node-offline": ["/cluster", "Show nodes"],
-  "store-slow": ["doctor", "Open health checks"],
-  "store-full": ["doctor", "Open health checks"],
-  "store-lagging": ["doctor", "Open health checks"],
-  "clock-offset": ["doctor", "Open health checks"],
-  "link-down": ["/cluster", "Show links"],
-  "link-mtu": ["/cluster", "Show links"],
-  "link-blocked": ["/cluster", "Show links"],
-  "quorum-at-risk": ["/cluster", "Show nodes"],
-  "node-maintenance": ["maintenance", "Open maintenance"],
-  "backup-failed": ["backups", "Open backups"],
-  "backup-overdue": ["backups", "Open backups"],
-  "backup-damaged": ["backups", "Open backups"],
-  "backup-job-failed": ["backups", "Open backup jobs"],
-  "cannot-fail-over": ["hardware", "Open hardware"],
-  "no-failover-reserve": ["/ha", "Open HA"],
-  "ha-error": ["/ha", "Open HA"],
-  "ha-recovering": ["/ha", "Open HA"],
-  "ha-disarmed": ["/ha", "Open HA"],
-  "update-failed": ["/update", "Open the update"],
-  "realm-sync-failed": ["/realms", "Open sync jobs"],
-  "replica-stale": ["replication", "Open replication"],
-  "storage-unavailable": ["/storage", "Open storage settings"],
-  "config-error": ["history", "Open config history"],
-  "firewall-error": ["firewall", "Open firewall"],
-  "firewall-rolled-back": ["firewall", "Open firewall"],
-  "network-rolled-back": ["network", "Open network"],
-  "certificate-expiring": ["certificates", "Open certificates"],
-  "reboot-required": ["updates", "Open updates"],
-  "host-check": ["doctor", "Open health checks"],
+  "no-quorum": ["/cluster", t`Show nodes`],
+  "node-offline": ["/cluster", t`Show nodes`],
+  "store-slow": ["doctor", t`Open health checks`],
+  "store-full": ["doctor", t`Open health checks`],
+  "store-lagging": ["doctor", t`Open health checks`],
+  "clock-offset": ["doctor", t`Open health checks`],
+  "link-down": ["/cluster", t`Show links`],
+  "link-mtu": ["/cluster", t`Show links`],
+  "link-blocked": ["/cluster", t`Show links`],
+  "quorum-at-risk": ["/cluster", t`Show nodes`],
+  "node-maintenance": ["maintenance", t`Open maintenance`],
+  "backup-failed": ["backups", t`Open backups`],
+  "backup-overdue": ["backups", t`Open backups`],
+  "backup-damaged": ["backups", t`Open backups`],
+  "backup-job-failed": ["backups", t`Open backup jobs`],
+  "cannot-fail-over": ["hardware", t`Open hardware`],
+  "no-failover-reserve": ["/ha", t`Open HA`],
+  "ha-error": ["/ha", t`Open HA`],
+  "ha-recovering": ["/ha", t`Open HA`],
+  "ha-disarmed": ["/ha", t`Open HA`],
+  "update-failed": ["/update", t`Open the update`],
+  "realm-sync-failed": ["/realms", t`Open sync jobs`],
+  "replica-stale": ["replication", t`Open replication`],
+  "storage-unavailable": ["/storage", t`Open storage settings`],
+  "config-error": ["history", t`Open config history`],
+  "firewall-error": ["firewall", t`Open firewall`],
+  "firewall-rolled-back": ["firewall", t`Open firewall`],
+  "network-rolled-back": ["network", t`Open network`],
+  "certificate-expiring": ["certificates", t`Open certificates`],
+  "reboot-required": ["updates", t`Open updates`],
+  "host-check": ["doctor", t`Open health checks`],
 };
 
 function fixOf({ kind, object, node }: HealthProblem): { href: string; label: string } {
@@ -55,7 +57,7 @@ function fixOf({ kind, object, node }: HealthProblem): { href: string; label: st
   const [page, label] = FIXES[kind] ?? [];
   const isDatacenterPage = page?.startsWith("/");
   if (!page || (isDatacenterPage && !can("/", "Sys.Audit")))
-    return { href: link(scope, ...ids), label: `Open ${scope}` };
+    return { href: link(scope, ...ids), label: t`Open ${scope}` };
   return { href: isDatacenterPage ? link("datacenter", page.slice(1)) : link(scope, ...ids, page), label };
 }
 
@@ -66,10 +68,10 @@ function mayAcknowledge({ object }: HealthProblem): boolean {
 
 function acknowledge(problems: HealthProblem[]) {
   return openForm({
-    title: `Acknowledge ${problems.length > 1 ? plural(problems.length, "problem") : "problem"}`,
-    intro: `${problems.length > 1 ? "" : problems[0].cause} An acknowledged problem leaves the list for all users, until it gets worse or happens again.`,
-    fields: [{ name: "comment", label: "Comment", wide: true }],
-    submitLabel: "Acknowledge",
+    title: plural(problems.length, msgid`Acknowledge problem`, `Acknowledge # problems`),
+    intro: `${problems.length > 1 ? "" : problems[0].cause} ${t`An acknowledged problem leaves the list for all users, until it gets worse or happens again.`}`,
+    fields: [{ name: "comment", label: t`Comment`, wide: true }],
+    submitLabel: t`Acknowledge`,
     request: ({ comment }) => post("/cluster/health/acknowledge", { ids: problems.map(({ id }) => id), comment }),
     onDone: loadHealth,
   });
@@ -87,16 +89,18 @@ function Entry({ problem }: { problem: HealthProblem }) {
       <div>
         <p>
           <strong>{name ? `${title}: ${name}` : title}</strong>{" "}
-          <small title={`Since ${dateTime(start_time)}`}>
-            for {duration(Math.max(Date.now() / 1000 - start_time, 1))}
-          </small>
+          <small
+            title={t`Since ${dateTime(start_time)}`}
+          >{t`for ${duration(Math.max(Date.now() / 1000 - start_time, 1))}`}</small>
         </p>
         <p>
           {cause} <span class="muted">{remedy}</span>
         </p>
         {known && (
           <small>
-            Acknowledged {known.user && `by ${known.user} `}on {dateTime(known.time)}
+            {known.user
+              ? t`Acknowledged by ${known.user} on ${dateTime(known.time)}`
+              : t`Acknowledged on ${dateTime(known.time)}`}
             {known.comment && `: ${known.comment}`}
           </small>
         )}
@@ -108,13 +112,13 @@ function Entry({ problem }: { problem: HealthProblem }) {
           </a>
         )}
         {task && can(`/nodes/${task.split(":")[1]}`, "Sys.Audit") && (
-          <Button label="Task log" run={() => showTask(task)} />
+          <Button label={t`Task log`} run={() => showTask(task)} />
         )}
         {mayAcknowledge(problem) &&
           (known ? (
-            <Button label="Reopen" run={() => send(post("/cluster/health/reopen", { ids: id })).then(loadHealth)} />
+            <Button label={t`Reopen`} run={() => send(post("/cluster/health/reopen", { ids: id })).then(loadHealth)} />
           ) : (
-            <Button label="Acknowledge" run={() => acknowledge([problem])} />
+            <Button label={t`Acknowledge`} run={() => acknowledge([problem])} />
           ))}
       </div>
     </li>
@@ -135,10 +139,10 @@ function Group({ problems }: { problems: HealthProblem[] }) {
       {isMany && (
         <li class="more">
           <button type="button" class="link" aria-expanded={unfolded} onClick={() => setUnfolded(!unfolded)}>
-            {unfolded ? "Show fewer" : `Show ${problems.length - 1} more`}: {problems[0].title}
+            {unfolded ? t`Show fewer` : t`Show ${problems.length - 1} more`}: {problems[0].title}
           </button>
-          {unfolded && shown.length < problems.length && <small>The first {SHOWN_AT_MOST} are shown.</small>}
-          {open.length > 1 && <Button label={`Acknowledge all ${open.length}`} run={() => acknowledge(open)} />}
+          {unfolded && shown.length < problems.length && <small>{t`The first ${SHOWN_AT_MOST} are shown.`}</small>}
+          {open.length > 1 && <Button label={t`Acknowledge all ${open.length}`} run={() => acknowledge(open)} />}
         </li>
       )}
     </>

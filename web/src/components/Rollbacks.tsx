@@ -1,7 +1,9 @@
 /** Banners for firewall and network changes that await confirmation or were rolled back. */
+
 import { useEffect, useState } from "preact/hooks";
 import { type ApiRequest, del, get, invalidate, post, type Row, send, url, useQuery } from "@/api";
 import { dateTime } from "@/lib/format";
+import { jt, t } from "@/lib/i18n";
 import { canAnywhere, link, needs, route } from "@/state";
 import { preference } from "@/state/preferences";
 import { Button, Notice, toast } from "@/ui";
@@ -18,21 +20,25 @@ function describe({ type, name }: Change): { title: string; page: string[]; deni
   const [level, id] = name.split("/");
   switch (level) {
     case "nodes":
-      return { title: `${type} of ${id}`, page: ["node", id, type], denied: needs(`/nodes/${id}`, "Sys.Modify") };
+      return {
+        title: type === "network" ? t`network of ${id}` : t`firewall of ${id}`,
+        page: ["node", id, type],
+        denied: needs(`/nodes/${id}`, "Sys.Modify"),
+      };
     case "guests":
       return {
-        title: `firewall of guest ${id}`,
+        title: t`firewall of guest ${id}`,
         page: ["guest", id, type],
         denied: needs(`/vms/${id}`, "VM.Config.Network"),
       };
     case "vnets":
       return {
-        title: `firewall of vnet ${id}`,
+        title: t`firewall of vnet ${id}`,
         page: ["datacenter", "sdn"],
-        denied: canAnywhere("SDN.Allocate") ? undefined : "Requires SDN.Allocate",
+        denied: canAnywhere("SDN.Allocate") ? undefined : t`Requires SDN.Allocate`,
       };
     default:
-      return { title: "datacenter firewall", page: ["datacenter", type], denied: needs("/", "Sys.Modify") };
+      return { title: t`datacenter firewall`, page: ["datacenter", type], denied: needs("/", "Sys.Modify") };
   }
 }
 
@@ -56,19 +62,17 @@ function Countdown({ change, deadline }: { change: Change; deadline: number }) {
   const { title, page, denied } = describe(change);
   const [keep, revert] = requests(change);
   const run = (request: ApiRequest, result: string) => () =>
-    send(request).then(() => toast(`The change to the ${title} was ${result}.`));
+    send(request).then(() => toast(t`The change to the ${title} was ${result}.`));
   return (
     <Notice tone="warning">
       <div class="rollback">
         <p>
-          <span role="status">
-            The change to the <a href={link(...page)}>{title}</a> will be rolled back
-          </span>{" "}
-          <strong role="timer">{seconds ? `in ${seconds} s` : "now"}</strong>. Check that you can open a new connection
-          before you keep it.
+          <span role="status">{jt`The change to the ${<a href={link(...page)}>{title}</a>} will be rolled back`}</span>{" "}
+          <strong role="timer">{seconds ? t`in ${seconds} s` : t`now`}</strong>.{" "}
+          {t`Check that you can open a new connection before you keep it.`}
         </p>
-        <Button label="Keep the change" primary disabled={denied} run={run(keep, "kept")} />
-        <Button label="Revert now" disabled={denied} run={run(revert, "reverted")} />
+        <Button label={t`Keep the change`} primary disabled={denied} run={run(keep, "kept")} />
+        <Button label={t`Revert now`} disabled={denied} run={run(revert, "reverted")} />
       </div>
     </Notice>
   );
@@ -76,20 +80,15 @@ function Countdown({ change, deadline }: { change: Change; deadline: number }) {
 
 function RolledBack({ change }: { change: Change }) {
   const { title, page } = describe(change);
-  const cause = change.cause?.replace(/^the network change was rolled back: /, "") ?? "it was not confirmed";
+  const cause = change.cause?.replace(/^the network change was rolled back: /, "") ?? t`it was not confirmed`;
   const dismiss = () => {
     dismissed.value = String(change.time);
   };
   return (
     <Notice tone="warning">
       <div class="rollback">
-        <p>
-          <strong>
-            The change to the <a href={link(...page)}>{title}</a> was rolled back
-          </strong>{" "}
-          at {dateTime(change.time)}: {cause}. The earlier settings apply.
-        </p>
-        {Number(change.time) > Number(dismissed.value) && <Button label="Dismiss notice" run={dismiss} />}
+        <p>{jt`${<strong>{jt`The change to the ${<a href={link(...page)}>{title}</a>} was rolled back`}</strong>} at ${dateTime(change.time)}: ${cause}. The earlier settings apply.`}</p>
+        {Number(change.time) > Number(dismissed.value) && <Button label={t`Dismiss notice`} run={dismiss} />}
       </div>
     </Notice>
   );

@@ -1,5 +1,6 @@
 import { useState } from "preact/hooks";
 import { get, type Task, url, useQuery } from "@/api";
+import { t } from "@/lib/i18n";
 import { Notice, Segmented, TaskTable } from "@/ui";
 
 const LIMIT = 500;
@@ -20,12 +21,14 @@ export function TaskHistory({ nodes, vmid }: { nodes: string[]; vmid?: number })
   return (
     <>
       {data && data.missing.length > 0 && (
-        <Notice tone="warning">Cannot load the tasks of {data.missing.join(", ")}.</Notice>
+        <Notice tone="warning">{t`Cannot load the tasks of ${data.missing.join(", ")}.`}</Notice>
       )}
       <TaskTable
-        title="Task history"
+        title={t`Task history`}
         query={{ data: data?.tasks }}
-        toolbar={<Segmented label="Show" options={["all", "failed"]} value={shown} onChange={setShown} />}
+        toolbar={
+          <Segmented label={t`Show`} options={{ all: t`All`, failed: t`Failed` }} value={shown} onChange={setShown} />
+        }
       />
     </>
   );

@@ -3,11 +3,12 @@ import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
 import type { Row } from "@/api";
 import { dateTime } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { type Action, Badge, Button, Card, Empty, Segmented } from "@/ui";
 
 export type Version = Row<"/cluster/history/versions">;
 
-const MODES = ["this change", "changes since"] as const;
+const MODES = { change: t`This change`, since: t`Changes since` };
 const CONTEXT_LINES = 3;
 const DIFF_TIMEOUT_MS = 500;
 
@@ -20,9 +21,7 @@ function Unchanged({ text }: { text: string }) {
   return (
     <>
       <span>{lines.slice(0, CONTEXT_LINES).join("\n")}</span>
-      <button type="button" class="info" onClick={() => setExpanded(true)}>
-        Show {folded} unchanged lines
-      </button>
+      <button type="button" class="info" onClick={() => setExpanded(true)}>{t`Show ${folded} unchanged lines`}</button>
       <span>{lines.slice(-CONTEXT_LINES).join("\n")}</span>
     </>
   );
@@ -30,7 +29,7 @@ function Unchanged({ text }: { text: string }) {
 
 export function Diff({ before, after }: { before: string; after: string }) {
   const parts = diffLines(before, after, { timeout: DIFF_TIMEOUT_MS });
-  if (!parts) return <Empty>The difference is too large to show.</Empty>;
+  if (!parts) return <Empty>{t`The difference is too large to show.`}</Empty>;
   return (
     <pre class="diff">
       {parts.map(({ added, removed, value }) => {
@@ -61,7 +60,7 @@ export function Versions({
   compare?: (before: Version | undefined, after: Version) => ComponentChildren;
 }) {
   const [index, setIndex] = useState<number>();
-  const [mode, setMode] = useState<(typeof MODES)[number]>("this change");
+  const [mode, setMode] = useState<keyof typeof MODES>("change");
   const position = Math.max(
     0,
     versions.findIndex((version) => version.index === index),
@@ -70,13 +69,13 @@ export function Versions({
   if (!selected)
     return (
       <Card>
-        <Empty>No versions are recorded.</Empty>
+        <Empty>{t`No versions are recorded.`}</Empty>
       </Card>
     );
   const action = restore(selected);
   return (
     <div class="versions">
-      <Card title="Versions" flush>
+      <Card title={t`Versions`} flush>
         <div class="version-list">
           {versions.map((version) => (
             <button
@@ -86,7 +85,7 @@ export function Versions({
               onClick={() => setIndex(version.index)}
             >
               <span>
-                {dateTime(version.time)} {version === versions[0] && <Badge tone="ok">Current</Badge>}
+                {dateTime(version.time)} {version === versions[0] && <Badge tone="ok">{t`Current`}</Badge>}
               </span>
               <small>{[version.author, version.reason].filter(Boolean).join(": ")}</small>
             </button>
@@ -94,22 +93,22 @@ export function Versions({
         </div>
       </Card>
       <Card
-        title={`Version ${selected.index}`}
+        title={t`Version ${selected.index}`}
         flush
         toolbar={
           <>
             {toolbar}
-            <Segmented label="Compare" options={MODES} value={mode} onChange={setMode} />
+            <Segmented label={t`Compare`} options={MODES} value={mode} onChange={setMode} />
             <Button
-              label="Restore"
+              label={t`Restore`}
               primary
               {...action}
-              disabled={action.disabled || (!position && "This is the current version")}
+              disabled={action.disabled || (!position && t`This is the current version`)}
             />
           </>
         }
       >
-        {mode === "this change" ? compare(versions[position + 1], selected) : compare(selected, versions[0])}
+        {mode === "change" ? compare(versions[position + 1], selected) : compare(selected, versions[0])}
       </Card>
     </div>
   );

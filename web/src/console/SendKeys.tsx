@@ -1,4 +1,5 @@
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
+import { t } from "@/lib/i18n";
 import { preference } from "@/state/preferences";
 import { Button } from "@/ui/Button";
 import type { Connection } from "./connection";
@@ -68,9 +69,9 @@ export function SendKeys({
         <textarea
           class="grow"
           rows={Math.min(text.split("\n").length, 4)}
-          aria-label="Text to send"
+          aria-label={t`Text to send`}
           aria-invalid={missing.length > 0}
-          placeholder="Type or paste text"
+          placeholder={t`Type or paste text`}
           autocapitalize="off"
           autocomplete="off"
           spellcheck={false}
@@ -79,19 +80,17 @@ export function SendKeys({
           onKeyDown={(event) => event.key === "Enter" && !event.shiftKey && !event.isComposing && submit(event)}
         />
         {isTyping ? (
-          <Button label="Stop typing" run={stop} />
+          <Button label={t`Stop typing`} run={stop} />
         ) : (
-          <button type="submit" class="button primary" aria-disabled={missing.length > 0}>
-            Send
-          </button>
+          <button type="submit" class="button primary" aria-disabled={missing.length > 0}>{t`Send`}</button>
         )}
         <label class="inline">
           <input type="checkbox" checked={withEnter} onChange={() => setWithEnter(!withEnter)} />
-          Then press Enter
+          {t`Then press Enter`}
         </label>
         {press && (
           <label class="inline">
-            Guest's layout
+            {t`Guest's layout`}
             <select value={chosen ?? configured} onChange={(event) => chooseLayout(event.currentTarget.value)}>
               {Object.entries(LAYOUTS).map(([value, { name }]) => (
                 <option key={value} value={value}>
@@ -103,22 +102,20 @@ export function SendKeys({
         )}
       </div>
       {missing.length > 0 && (
-        <p role="alert" class="field-error">
-          The {layout.name} layout cannot type {missing.slice(0, 20).map(visible).join(" ")}. Change the text, or choose
-          the layout that the guest uses.
-        </p>
+        <p
+          role="alert"
+          class="field-error"
+        >{t`The ${layout.name} layout cannot type ${missing.slice(0, 20).map(visible).join(" ")}. Change the text, or choose the layout that the guest uses.`}</p>
       )}
       <div class="toolbar">
         {Object.entries(keys).map(([label, run]) => (
           <Button key={label} label={label} run={run} />
         ))}
         {press && (
-          <select aria-label="Send Ctrl+Alt and a function key" onChange={pressFunctionKey}>
-            <option value="">Ctrl+Alt+F…</option>
+          <select aria-label={t`Send Ctrl+Alt and a function key`} onChange={pressFunctionKey}>
+            <option value="">{t`Ctrl+Alt+F…`}</option>
             {FUNCTION_KEYS.map((number) => (
-              <option key={number} value={number}>
-                Ctrl+Alt+F{number}
-              </option>
+              <option key={number} value={number}>{t`Ctrl+Alt+F${number}`}</option>
             ))}
           </select>
         )}

@@ -1,4 +1,5 @@
 /** Converts text to the key presses that type it. A display receives keys, and the guest's layout gives them meaning. */
+import { verbatim } from "@/lib/i18n";
 import { KEYS, type Layout } from "./layouts";
 
 export type Key = [keysym: number, code: string];
@@ -11,12 +12,12 @@ export const KEY = {
   alt: [0xffe9, "AltLeft"],
   altGr: [0xffea, "AltRight"],
   windows: [0xffeb, "MetaLeft"],
-  space: [0x20, "Space"],
+  space: [0x20, verbatim("Space")],
   enter: [0xff0d, "Enter"],
   tab: [0xff09, "Tab"],
   escape: [0xff1b, "Escape"],
   backspace: [0xff08, "Backspace"],
-  delete: [0xffff, "Delete"],
+  delete: [0xffff, verbatim("Delete")],
 } satisfies Record<string, Key>;
 
 /** The keysyms of the layouts' characters outside Latin-1. */

@@ -1,5 +1,6 @@
 import { FitAddon } from "@xterm/addon-fit";
 import { Terminal } from "@xterm/xterm";
+import { t } from "@/lib/i18n";
 import "@xterm/xterm/css/xterm.css";
 import { type Connection, consoleTicket, type Listener } from "./connection";
 
@@ -44,7 +45,12 @@ export async function connect(screen: HTMLElement, path: string, listener: Liste
 
   return {
     type,
-    keys: { "Ctrl+C": () => type("\x03"), Esc: () => type("\x1b"), Tab: () => type("\t"), Up: () => type("\x1b[A") },
+    keys: {
+      "Ctrl+C": () => type("\x03"),
+      Esc: () => type("\x1b"),
+      Tab: () => type("\t"),
+      [t`Up`]: () => type("\x1b[A"),
+    },
     focus: () => terminal.focus(),
     close() {
       clearInterval(ping);

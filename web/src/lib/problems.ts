@@ -1,4 +1,5 @@
 /** Rewrites the server's messages, which are worded for the command line, for the web UI. */
+import { t, verbatim } from "@/lib/i18n";
 
 export interface Problem {
   /** One sentence. */
@@ -14,35 +15,48 @@ export interface Problem {
 /** A command, the page that replaces it, and advice that replaces its clause. `$1` is the pattern's group. */
 type Replacement = [command: RegExp, label: string, path: string, advice?: string];
 
-const HA = ["Open High availability", "datacenter/ha"] as const;
+const HA = [t`Open High availability`, "datacenter/ha"] as const;
 const REPLACEMENTS: Replacement[] = [
-  [/^\w+ unlock (\d+)/, "Open guest $1", "guest/$1/summary", "If no task is running, unlock the guest"],
-  [/^vm set (\d+) --delete vmstate/, "Open guest $1", "guest/$1/summary", "Resume the VM, or discard its saved memory"],
-  [/^guest set VMID --delete/, "Show guests", "datacenter/guests", "Remove it from that guest or snapshot first"],
-  [/^guest list/, "Show guests", "datacenter/guests"],
-  [/^ha remove/, ...HA, "Remove the guest from HA first"],
-  [/^ha arm/, ...HA, "Arm HA first"],
-  [/^ha disarm/, ...HA, "Disarm HA first"],
+  [/^\w+ unlock (\d+)/, t`Open guest $1`, "guest/$1/summary", t`If no task is running, unlock the guest`],
+  [
+    /^vm set (\d+) --delete vmstate/,
+    t`Open guest $1`,
+    "guest/$1/summary",
+    t`Resume the VM, or discard its saved memory`,
+  ],
+  [/^guest set VMID --delete/, t`Show guests`, "datacenter/guests", t`Remove it from that guest or snapshot first`],
+  [/^guest list/, t`Show guests`, "datacenter/guests"],
+  [/^ha remove/, ...HA, t`Remove the guest from HA first`],
+  [/^ha arm/, ...HA, t`Arm HA first`],
+  [/^ha disarm/, ...HA, t`Disarm HA first`],
   [/^ha (status|explain|add|rule)/, ...HA],
-  [/^task (list|cancel)/, "Show tasks", "datacenter/tasks"],
-  [/^node drain ([\w-]+)/, "Open Maintenance", "node/$1/maintenance"],
-  [/^doctor ([\w-]+)/, "Open Health checks", "node/$1/doctor"],
-  [/^(node list|cluster status|cluster link list)/, "Show nodes", "datacenter/cluster"],
-  [/^storage list/, "Show storages", "datacenter/storage"],
-  [/^backup job list/, "Show backup jobs", "datacenter/backups"],
-  [/^realm job list/, "Show sync jobs", "datacenter/realms"],
-  [/^replication list/, "Open Replication", "datacenter/replication"],
-  [/^notification list/, "Open Notifications", "datacenter/notifications"],
-  [/^mapping (set|devices)/, "Open Device mappings", "datacenter/mappings"],
-  [/^sdn apply/, "Open SDN", "datacenter/sdn", "Apply the SDN changes"],
-  [/^sdn (list|status|addresses)/, "Open SDN", "datacenter/sdn"],
-  [/^(user|group|role|pool|realm|token) (list|show)/, "Show $1s", "datacenter/$1s"],
+  [/^task (list|cancel)/, t`Show tasks`, "datacenter/tasks"],
+  [/^node drain ([\w-]+)/, t`Open Maintenance`, "node/$1/maintenance"],
+  [/^doctor ([\w-]+)/, t`Open Health checks`, "node/$1/doctor"],
+  [/^(node list|cluster status|cluster link list)/, t`Show nodes`, "datacenter/cluster"],
+  [/^storage list/, t`Show storages`, "datacenter/storage"],
+  [/^backup job list/, t`Show backup jobs`, "datacenter/backups"],
+  [/^realm job list/, t`Show sync jobs`, "datacenter/realms"],
+  [/^replication list/, t`Open Replication`, "datacenter/replication"],
+  [/^notification list/, t`Open Notifications`, "datacenter/notifications"],
+  [/^mapping (set|devices)/, t`Open Device mappings`, "datacenter/mappings"],
+  [/^sdn apply/, t`Open SDN`, "datacenter/sdn", t`Apply the SDN changes`],
+  [/^sdn (list|status|addresses)/, t`Open SDN`, "datacenter/sdn"],
+  ...Object.entries({
+    user: t`Show users`,
+    group: t`Show groups`,
+    role: t`Show roles`,
+    pool: t`Show pools`,
+    realm: t`Show realms`,
+    token: t`Show tokens`,
+  }).map(([kind, label]): Replacement => [new RegExp(`^${kind} (list|show)`), label, `datacenter/${kind}s`]),
 ];
 /** Commands that only list things. Their clause is dropped even if no page replaces it. */
 const LISTING =
   /^(network list|node (repository|service) list|session list|user factors|storage (disks|options)|volume trash list)/;
 
-const WORDING: [RegExp, string][] = [
+/** These edit the server's sentences, which are in English. */
+const WORDING = verbatim<[RegExp, string][]>([
   [
     /^checksum mismatch \(file change by other user\?\)[\s\S]*/,
     "another user changed this first; reload and try again",
@@ -62,7 +76,7 @@ const WORDING: [RegExp, string][] = [
   [/ with '(kvorum cluster join --name NAME|--address)'/, ""],
   [/value does not match the regex pattern: /, ""],
   [/value does not match the regex pattern/, "this value has an invalid format"],
-];
+]);
 
 const COMMAND = /(?:'|: |^)kvorum ([^']+)'?/;
 /** The end of a clause that says something without its command, as in "cancel it with 'kvorum task cancel'". */

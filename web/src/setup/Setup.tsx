@@ -1,11 +1,14 @@
 /** The page of a node that is in no cluster: root logs in, then creates or joins one. */
+
 import { LogIn, Plus } from "lucide-preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { type ApiRequest, errorText, get, type Result, send } from "@/api";
 import { clearLogin, expired, session } from "@/api/credentials";
 import { dateTime } from "@/lib/format";
+import { jt, t } from "@/lib/i18n";
 import logo from "@/logo.svg";
 import { LoginForm } from "@/shell/LoginForm";
+import { LanguageMenu } from "@/shell/languages";
 import { Button, Copyable, Dialog, Dialogs, Loading, Notice, Toasts } from "@/ui";
 import { createCluster, type Host, joinCluster } from "./forms";
 import "./setup.css";
@@ -56,36 +59,32 @@ function Choices({ submit }: { submit: (request: ApiRequest) => Promise<unknown>
   return (
     <>
       {host.skewMs > CLOCK_SKEW_MS && (
-        <Notice tone="warning">
-          <strong>Check the clock.</strong> The node says {dateTime(host.time)}, which differs from this computer.
-          Tokens, certificates and logins need the right time: see <code>timedatectl</code> on the node.
-        </Notice>
+        <Notice tone="warning">{jt`${<strong>{t`Check the clock.`}</strong>} The node says ${dateTime(host.time)}, which differs from this computer. Tokens, certificates and logins need the right time: see ${<code>timedatectl</code>} on the node.`}</Notice>
       )}
       {host.guests.length > 0 && (
-        <Notice tone="warning">
-          <strong>Guests from an earlier cluster are running:</strong> {host.guests.join(", ")}. Shut them down first.
-        </Notice>
+        <Notice tone="warning">{jt`${<strong>{t`Guests from an earlier cluster are running:`}</strong>} ${host.guests.join(", ")}. Shut them down first.`}</Notice>
       )}
       <section class="setup-choice">
-        <p>For your first or only node.</p>
-        <Button label="Create a cluster" icon={Plus} primary run={async () => createCluster(await reload(), submit)} />
+        <p>{t`For your first or only node.`}</p>
+        <Button
+          label={t`Create a cluster`}
+          icon={Plus}
+          primary
+          run={async () => createCluster(await reload(), submit)}
+        />
       </section>
       <section class="setup-choice">
-        <p>For a further node. You need a join token.</p>
-        <Button label="Join a cluster" icon={LogIn} run={async () => joinCluster(await reload(), submit)} />
+        <p>{t`For a further node. You need a join token.`}</p>
+        <Button label={t`Join a cluster`} icon={LogIn} run={async () => joinCluster(await reload(), submit)} />
       </section>
-      <p class="muted">
-        Afterwards the node gets a certificate from its cluster, and you log in again.{" "}
-        <a href="/manual/operating/nodes.html#set-up-a-node-in-the-browser" target="kvorum-manual">
-          Read the manual
-        </a>
-      </p>
+      <p class="muted">{jt`Afterwards the node gets a certificate from its cluster, and you log in again. ${<a href="/manual/operating/nodes.html#set-up-a-node-in-the-browser" target="kvorum-manual">{t`Read the manual`}</a>}`}</p>
+      <LanguageMenu />
       <Dialogs />
       <Toasts />
       {expired.value && (
-        <Dialog title="Your login has expired">
+        <Dialog title={t`Your login has expired`}>
           <div class="dialog-body">
-            <p>Log in again to continue. Open forms keep their input.</p>
+            <p>{t`Log in again to continue. Open forms keep their input.`}</p>
             <LoginForm user={ROOT} isOnlyUser />
           </div>
         </Dialog>
@@ -103,13 +102,13 @@ function Done({ fingerprint, isNew, warning }: { fingerprint: string; isNew: boo
       <ol>
         {isNew && (
           <li>
-            The node has a new certificate, so your browser may warn you again. Its SHA-256 fingerprint is:
+            {t`The node has a new certificate, so your browser may warn you again. Its SHA-256 fingerprint is:`}
             <Copyable text={fingerprint} />
           </li>
         )}
-        <li>Log in as root with the same password, or as any user of the cluster.</li>
+        <li>{t`Log in as root with the same password, or as any user of the cluster.`}</li>
       </ol>
-      <Button label="Continue to the login" primary run={() => location.reload()} />
+      <Button label={t`Continue to the login`} primary run={() => location.reload()} />
     </>
   );
 }
@@ -142,7 +141,7 @@ export default function Setup() {
     if (session.value?.cluster === "") return <Choices submit={submit} />;
     return (
       <>
-        <p>This node is not in a cluster yet. Log in with its root password to create or join one.</p>
+        <p>{t`This node is not in a cluster yet. Log in with its root password to create or join one.`}</p>
         <LoginForm user={ROOT} isOnlyUser />
       </>
     );
@@ -153,13 +152,13 @@ export default function Setup() {
       <div class="card">
         <img src={logo} alt="" width={44} height={44} />
         <div>
-          <h1 aria-live="polite">{isDone ? "This node is now in a cluster" : "Set up this node"}</h1>
+          <h1 aria-live="polite">{isDone ? t`This node is now in a cluster` : t`Set up this node`}</h1>
           <p class="muted">{location.hostname}</p>
         </div>
         {isLost && (
           <Notice tone="warning">
-            <p>The node does not respond. If it has been set up meanwhile, it has a new certificate.</p>
-            <Button label="Reload" run={() => location.reload()} />
+            <p>{t`The node does not respond. If it has been set up meanwhile, it has a new certificate.`}</p>
+            <Button label={t`Reload`} run={() => location.reload()} />
           </Notice>
         )}
         {content()}

@@ -1,6 +1,8 @@
 /** The dialogs that create or join a cluster. */
+
 import { type ApiRequest, post, type Result } from "@/api";
 import { shellCommand } from "@/lib/cli";
+import { t } from "@/lib/i18n";
 import { type Field, openForm, type Values } from "@/ui";
 
 export type Host = Result<"/cluster/config/setup/host">;
@@ -12,16 +14,16 @@ const addressOptions = ({ addresses }: Host) =>
   addresses.map(({ address, iface, dynamic }) => ({
     value: address,
     label: address,
-    detail: dynamic ? `${iface}, may change` : iface,
+    detail: dynamic ? t`${iface}, may change` : iface,
   }));
 
 function linkFields(host: Host): Field[] {
   return EXTRA_LINKS.map((number) => ({
     name: `link${number}`,
-    label: `Address on link ${number}`,
+    label: t`Address on link ${number}`,
     options: addressOptions(host),
-    placeholder: "None",
-    hint: number === 1 ? "A second network keeps the cluster running when the first fails." : undefined,
+    placeholder: t`None`,
+    hint: number === 1 ? t`A second network keeps the cluster running when the first fails.` : undefined,
     advanced: number > 1,
     when: () => host.addresses.length > 1,
   }));
@@ -46,23 +48,23 @@ function peerOf(value: unknown): string {
 export function createCluster(host: Host, submit: Submit) {
   const used = host.addresses.find(({ address }) => [address, `[${address}]`].includes(location.hostname));
   return openForm({
-    title: "Create a cluster",
-    submitLabel: "Create",
-    intro: `This node, ${host.name}, becomes the first member. One node is enough to run guests.`,
+    title: t`Create a cluster`,
+    submitLabel: t`Create`,
+    intro: t`This node, ${host.name}, becomes the first member. One node is enough to run guests.`,
     fields: [
       {
         name: "clustername",
-        label: "Cluster name",
+        label: t`Cluster name`,
         required: true,
-        hint: "Up to 15 letters, digits and hyphens. It cannot be changed later.",
+        hint: t`Up to 15 letters, digits and hyphens. It cannot be changed later.`,
       },
       {
         name: "link0",
-        label: "Address of this node",
+        label: t`Address of this node`,
         required: true,
         options: addressOptions(host),
         default: used?.address,
-        hint: "Other nodes connect to it, so it must not change.",
+        hint: t`Other nodes connect to it, so it must not change.`,
       },
       ...linkFields(host),
     ],
@@ -74,30 +76,30 @@ export function createCluster(host: Host, submit: Submit) {
 
 export function joinCluster(host: Host, submit: Submit) {
   return openForm({
-    title: "Join a cluster",
-    submitLabel: "Join",
-    intro: "On any member, open Datacenter > Cluster > Add node. It shows the address and the token to paste here.",
+    title: t`Join a cluster`,
+    submitLabel: t`Join`,
+    intro: t`On any member, open Datacenter > Cluster > Add node. It shows the address and the token to paste here.`,
     fields: [
-      { name: "hostname", label: "Address of a member", required: true },
-      { name: "token", label: "Join token", required: true, placeholder: "kv1.…" },
-      { name: "nodename", label: "Name of this node", default: host.name, hint: "It must be unique in the cluster." },
+      { name: "hostname", label: t`Address of a member`, required: true },
+      { name: "token", label: t`Join token`, required: true, placeholder: "kv1.…" },
+      { name: "nodename", label: t`Name of this node`, default: host.name, hint: t`It must be unique in the cluster.` },
       {
         name: "link0",
-        label: "Address of this node",
+        label: t`Address of this node`,
         options: addressOptions(host),
-        placeholder: "The one that reaches the member",
-        hint: "Other nodes connect to it, so it must not change.",
+        placeholder: t`The one that reaches the member`,
+        hint: t`Other nodes connect to it, so it must not change.`,
       },
       {
         name: "witness",
-        label: "Join as a witness",
+        label: t`Join as a witness`,
         type: "checkbox",
         wide: true,
-        hint: "A witness gives two nodes a third vote, and runs no guests.",
+        hint: t`A witness gives two nodes a third vote, and runs no guests.`,
       },
       {
         name: "force",
-        label: "Join although guests are running",
+        label: t`Join although guests are running`,
         type: "checkbox",
         wide: true,
         when: () => host.guests.length,

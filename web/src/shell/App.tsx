@@ -4,6 +4,7 @@ import { get, type Result } from "@/api";
 import { expired } from "@/api/credentials";
 import { isOpenIdCallback, logOut } from "@/api/login";
 import { Rollbacks } from "@/components/Rollbacks";
+import { jt, t } from "@/lib/i18n";
 import logo from "@/logo.svg";
 import { connectionError, quorate, resources, session } from "@/state";
 import { startSync } from "@/state/sync";
@@ -22,15 +23,10 @@ function Banners() {
     <div class="banners">
       <Rollbacks />
       {connectionError.value && (
-        <Notice tone="error">
-          <strong>Connection lost.</strong> {connectionError.value} The data shown may be out of date. Reconnecting…
-        </Notice>
+        <Notice tone="error">{jt`${<strong>{t`Connection lost.`}</strong>} ${connectionError.value} The data shown may be out of date. Reconnecting…`}</Notice>
       )}
       {!quorate.value && (
-        <Notice tone="error">
-          <strong>No quorum.</strong> This node cannot reach a majority of the cluster. The configuration is read-only
-          and guests cannot be started.
-        </Notice>
+        <Notice tone="error">{jt`${<strong>{t`No quorum.`}</strong>} This node cannot reach a majority of the cluster. The configuration is read-only and guests cannot be started.`}</Notice>
       )}
     </div>
   );
@@ -50,9 +46,9 @@ function Workspace() {
       <Dialogs />
       <Toasts />
       {expired.value && (
-        <Dialog title="Your login has expired">
+        <Dialog title={t`Your login has expired`}>
           <div class="dialog-body">
-            <p>Log in again to continue. Open forms keep their input.</p>
+            <p>{t`Log in again to continue. Open forms keep their input.`}</p>
             <LoginForm user={session.value?.user} />
           </div>
         </Dialog>
@@ -91,7 +87,7 @@ export function App() {
       <div class="card">
         <img src={logo} alt="" width={44} height={44} />
         <div>
-          <h1>Log in to Kvorum</h1>
+          <h1>{t`Log in to Kvorum`}</h1>
           <p class="muted">{location.hostname}</p>
         </div>
         <LoginForm />

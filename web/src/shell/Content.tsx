@@ -1,5 +1,6 @@
 import type { Resource } from "@/api";
 import { ResourceProblems } from "@/components/Problems";
+import { jt, t } from "@/lib/i18n";
 import { GuestActions } from "@/pages/guest/GuestActions";
 import { GuestNotices } from "@/pages/guest/GuestNotices";
 import { NodeActions } from "@/pages/node/NodeActions";
@@ -11,10 +12,7 @@ import { Frame } from "./Frame";
 function NotFound({ what }: { what: string }) {
   return (
     <Empty>
-      <p>
-        {what} does not exist, or you have no permission to see it.{" "}
-        <a href={link("datacenter")}>Go to the datacenter</a>
-      </p>
+      <p>{jt`${what} does not exist, or you have no permission to see it. ${<a href={link("datacenter")}>{t`Go to the datacenter`}</a>}`}</p>
     </Empty>
   );
 }
@@ -26,7 +24,7 @@ function SummaryProblems({ resource }: { resource: Resource }) {
 
 function GuestFrame({ vmid }: { vmid: string }) {
   const guest = guests.value.find((entry) => entry.vmid === Number(vmid));
-  if (!guest) return <NotFound what={`Guest ${vmid}`} />;
+  if (!guest) return <NotFound what={t`Guest ${vmid}`} />;
   return (
     <Frame
       scope="guest"
@@ -41,16 +39,13 @@ function GuestFrame({ vmid }: { vmid: string }) {
         </>
       }
       subtitle={
-        <>
-          {guest.type === "qemu" ? "Virtual machine" : "Container"} {vmid} on{" "}
-          <a href={link("node", guest.node)}>{guest.node}</a>
-        </>
+        <>{jt`${guest.type === "qemu" ? t`Virtual machine` : t`Container`} ${vmid} on ${<a href={link("node", guest.node)}>{guest.node}</a>}`}</>
       }
       badges={
         <>
           <ResourceStatus resource={guest} />
           {guest.lock && (
-            <Badge tone="warning">{guest.lock === "suspended" ? "Hibernated" : `Locked: ${guest.lock}`}</Badge>
+            <Badge tone="warning">{guest.lock === "suspended" ? t`Hibernated` : t`Locked: ${guest.lock}`}</Badge>
           )}
           <Tags tags={guest.tags} />
         </>
@@ -61,14 +56,14 @@ function GuestFrame({ vmid }: { vmid: string }) {
 
 function NodeFrame({ name }: { name: string }) {
   const node = nodes.value.find((entry) => entry.node === name);
-  if (!node) return <NotFound what={`Node ${name}`} />;
+  if (!node) return <NotFound what={t`Node ${name}`} />;
   return (
     <Frame
       scope="node"
       ids={[name]}
       props={{ node: name }}
       title={name}
-      subtitle="Node"
+      subtitle={t`Node`}
       actions={<NodeActions node={name} />}
       badges={<ResourceStatus resource={node} />}
       notice={<SummaryProblems resource={node} />}
@@ -78,18 +73,14 @@ function NodeFrame({ name }: { name: string }) {
 
 function StorageFrame({ node, name }: { node: string; name: string }) {
   const storage = storages.value.find((entry) => entry.node === node && entry.storage === name);
-  if (!storage) return <NotFound what={`Storage ${name}`} />;
+  if (!storage) return <NotFound what={t`Storage ${name}`} />;
   return (
     <Frame
       scope="storage"
       ids={[node, name]}
       props={{ storage }}
       title={name}
-      subtitle={
-        <>
-          Storage on <a href={link("node", node)}>{node}</a>
-        </>
-      }
+      subtitle={<>{jt`Storage on ${<a href={link("node", node)}>{node}</a>}`}</>}
       badges={<ResourceStatus resource={storage} />}
       notice={<SummaryProblems resource={storage} />}
     />
@@ -107,10 +98,12 @@ export function Content() {
     case "storage":
       return <StorageFrame node={id} name={name} />;
     case "pool":
-      return <Frame scope="pool" ids={[id]} props={{ pool: id }} title={id} subtitle="Resource pool" />;
+      return <Frame scope="pool" ids={[id]} props={{ pool: id }} title={id} subtitle={t`Resource pool`} />;
     case "account":
-      return <Frame scope="account" props={{}} title="My account" subtitle={session.value?.user} />;
+      return <Frame scope="account" props={{}} title={t`My account`} subtitle={session.value?.user} />;
     default:
-      return <Frame scope="datacenter" props={{}} title="Datacenter" subtitle={`Cluster ${session.value?.cluster}`} />;
+      return (
+        <Frame scope="datacenter" props={{}} title={t`Datacenter`} subtitle={t`Cluster ${session.value?.cluster}`} />
+      );
   }
 }

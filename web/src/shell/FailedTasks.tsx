@@ -1,5 +1,5 @@
 import { X } from "lucide-preact";
-import { plural } from "@/lib/format";
+import { msgid, plural, t } from "@/lib/i18n";
 import { dismissFailedTasks, failedTasks } from "@/state/failedTasks";
 import { Button, showDialog, TaskTable } from "@/ui";
 
@@ -7,13 +7,15 @@ import { Button, showDialog, TaskTable } from "@/ui";
 export function FailedTasks() {
   const tasks = failedTasks.value;
   if (!tasks.length) return null;
-  const show = () => showDialog("Failed tasks", <TaskTable query={{ data: tasks }} />, true);
+  const show = () => showDialog(t`Failed tasks`, <TaskTable query={{ data: tasks }} />, true);
   return (
     <div class="failed-tasks">
-      <button type="button" class="badge error" onClick={show}>
-        {plural(tasks.length, "task")} failed
-      </button>
-      <Button label="Dismiss" icon={X} iconOnly run={dismissFailedTasks} />
+      <button
+        type="button"
+        class="badge error"
+        onClick={show}
+      >{t`${plural(tasks.length, msgid`# task`, `# tasks`)} failed`}</button>
+      <Button label={t`Dismiss`} icon={X} iconOnly run={dismissFailedTasks} />
     </div>
   );
 }

@@ -2,6 +2,7 @@ import { type ComponentChildren, Fragment } from "preact";
 import { useEffect, useErrorBoundary, useRef } from "preact/hooks";
 import { errorText, useQuery } from "@/api";
 import { HelpLink } from "@/components/HelpLink";
+import { t } from "@/lib/i18n";
 import { type PageOf, pagesFor, type Scope, type ScopeProps } from "@/pages/registry";
 import { link, route } from "@/state";
 import { Button, Loading, Notice } from "@/ui";
@@ -25,8 +26,8 @@ function LazyPage<Props extends object>({ page, props }: { page: PageOf<Props>; 
   if (crash || error) {
     return (
       <Notice tone="error">
-        <p>Cannot show this page: {error ?? errorText(crash)}</p>
-        <Button label="Reload" run={() => location.reload()} />
+        <p>{t`Cannot show this page: ${error ?? errorText(crash)}`}</p>
+        <Button label={t`Reload`} run={() => location.reload()} />
       </Notice>
     );
   }
@@ -49,7 +50,7 @@ export function Frame<S extends Scope>({
   const key = link(scope, ...ids, current?.id);
   const menu = useRef<HTMLElement>(null);
   useEffect(() => {
-    document.title = `${title} · ${current?.title} · Kvorum`;
+    document.title = t`${title} · ${current?.title} · Kvorum`;
     const reveal = () =>
       menu.current?.querySelector("[aria-current=page]")?.scrollIntoView({ block: "nearest", inline: "center" });
     reveal();
@@ -71,7 +72,7 @@ export function Frame<S extends Scope>({
           <HelpLink topic={`${scope}/${current?.id}`} />
         </div>
       </div>
-      <nav ref={menu} class="page-menu" aria-label="Pages">
+      <nav ref={menu} class="page-menu" aria-label={t`Pages`}>
         {pages.map((page, index) => (
           <Fragment key={page.id}>
             {page.group !== pages[index - 1]?.group && <span class="page-group">{page.group}</span>}

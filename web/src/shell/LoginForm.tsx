@@ -4,8 +4,10 @@ import { errorText, get, post, type Result, send } from "@/api";
 import { type Login, storeLogin } from "@/api/credentials";
 import { finishOpenId, isOpenIdCallback, logOut, startOpenId } from "@/api/login";
 import { capitalize } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { preference } from "@/state/preferences";
 import { Button, Notice } from "@/ui";
+import { LanguageMenu } from "./languages";
 
 interface Factors {
   totp?: boolean;
@@ -101,7 +103,7 @@ export function LoginForm({ user, isOnlyUser }: { user?: string; isOnlyUser?: bo
       {error && <Notice tone="error">{error}</Notice>}
       {!challenge && (!isOpenId || typedRealm) && (
         <label class="field">
-          User name
+          {t`User name`}
           <input
             required
             autocomplete="username"
@@ -114,13 +116,13 @@ export function LoginForm({ user, isOnlyUser }: { user?: string; isOnlyUser?: bo
       )}
       {!challenge && !isOpenId && (
         <label class="field">
-          Password
+          {t`Password`}
           <input type="password" autocomplete="current-password" {...secretProps} />
         </label>
       )}
       {!challenge && !user && (
         <label class="field">
-          Realm
+          {t`Realm`}
           <select
             value={realm?.realm}
             disabled={Boolean(typedRealm)}
@@ -137,22 +139,23 @@ export function LoginForm({ user, isOnlyUser }: { user?: string; isOnlyUser?: bo
         </label>
       )}
       {challenge && webauthn && (
-        <Button label="Use security key" run={() => attempt(() => answerWithKey(challenge, webauthn.publicKey))} />
+        <Button label={t`Use security key`} run={() => attempt(() => answerWithKey(challenge, webauthn.publicKey))} />
       )}
       {(totp || recovery) && (
         <label class="field">
-          {totp ? "Authenticator or recovery code" : "Recovery code"}
+          {totp ? t`Authenticator or recovery code` : t`Recovery code`}
           <input autocomplete="one-time-code" {...secretProps} />
         </label>
       )}
       {(!challenge || totp || recovery) && (
         <button type="submit" class="button primary" aria-disabled={busy}>
           {busy && <span class="spinner" />}
-          {isOpenId && !challenge ? "Continue to the identity provider" : "Log in"}
+          {isOpenId && !challenge ? t`Continue to the identity provider` : t`Log in`}
         </button>
       )}
-      {challenge && <Button label="Back" run={() => setChallenge(undefined)} />}
-      {user && !isOnlyUser && <Button label="Use another account" run={logOut} />}
+      {challenge && <Button label={t`Back`} run={() => setChallenge(undefined)} />}
+      {user && !isOnlyUser && <Button label={t`Use another account`} run={logOut} />}
+      {!challenge && !user && <LanguageMenu />}
     </form>
   );
 }

@@ -1,6 +1,7 @@
 import Combobox from "@github/combobox-nav";
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { type Resource, type Row, useApi } from "@/api";
+import { t } from "@/lib/i18n";
 import { guests, onlineNodes, resourceLink, resourceName } from "@/state";
 import { useAddresses } from "@/state/addresses";
 import { Dialog, Empty, Loading, Name, Notice, perform, ResourceIcon, Tags } from "@/ui";
@@ -8,7 +9,7 @@ import { findCommands, findResources, MAX_RESULTS, wordsOf } from "./search";
 
 const TYPING_PAUSE_MS = 200;
 const LOOKS_LIKE_ADDRESS = /^(\d+\.[\d.]*|[0-9a-f]*:[0-9a-f:]+)$/;
-const FIELDS: Record<string, string> = { ip: "IP", mac: "MAC", notes: "Notes", name: "Name" };
+const FIELDS: Record<string, string> = { ip: "IP", mac: "MAC", notes: t`Notes`, name: t`Name` };
 
 /** Ask the server for guests with these addresses or notes, once the user pauses. Maps each to what matched. */
 function useServerMatches(text: string) {
@@ -75,17 +76,17 @@ export function SearchDialog({ close }: { close: () => void }) {
     </a>
   );
   return (
-    <Dialog title="Search" onClose={close}>
+    <Dialog title={t`Search`} onClose={close}>
       <div class="dialog-body">
         <input
           ref={input}
-          aria-label="Search"
-          placeholder="Name, ID, tag, IP, MAC, notes, page or action"
+          aria-label={t`Search`}
+          placeholder={t`Name, ID, tag, IP, MAC, notes, page or action`}
           maxLength={200}
           value={query}
           onInput={(event) => setQuery(event.currentTarget.value)}
         />
-        <div ref={list} id="search-results" role="listbox" aria-label="Results">
+        <div ref={list} id="search-results" role="listbox" aria-label={t`Results`}>
           {resources.map((resource) => renderResource(resource, resource.node))}
           {commands.map(({ label, subject, icon: Icon, href, action }, position) => (
             <a
@@ -105,8 +106,8 @@ export function SearchDialog({ close }: { close: () => void }) {
           ))}
           {more.map(([guest, reason]) => renderResource(guest, reason))}
         </div>
-        {server.error && <Notice tone="warning">{`Addresses and notes were not searched: ${server.error}`}</Notice>}
-        {isEmpty && (server.isBusy ? <Loading /> : <Empty>Nothing matches.</Empty>)}
+        {server.error && <Notice tone="warning">{t`Addresses and notes were not searched: ${server.error}`}</Notice>}
+        {isEmpty && (server.isBusy ? <Loading /> : <Empty>{t`Nothing matches.`}</Empty>)}
       </div>
     </Dialog>
   );

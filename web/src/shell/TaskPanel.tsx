@@ -1,4 +1,5 @@
 import { ChevronDown, ChevronUp } from "lucide-preact";
+import { t } from "@/lib/i18n";
 import { recentTasks } from "@/state";
 import { preference } from "@/state/preferences";
 import { taskTitle } from "@/state/tasks";
@@ -15,10 +16,10 @@ export function TaskPanel() {
   const latest = tasks?.at(0);
   const open = panel.value === "open";
   return (
-    <aside class="task-panel" aria-label="Recent tasks" style={{ "--size": `${height.value}px` }}>
+    <aside class="task-panel" aria-label={t`Recent tasks`} style={{ "--size": `${height.value}px` }}>
       {open && (
         <Splitter
-          label="Height of the task list"
+          label={t`Height of the task list`}
           size={height}
           edge="top"
           min={60}
@@ -33,9 +34,9 @@ export function TaskPanel() {
         }}
       >
         {open ? <ChevronDown /> : <ChevronUp />}
-        <strong>Tasks</strong>
-        {running > 0 && <Badge tone="info">{running} running</Badge>}
-        {latest && <span class="muted ellipsis">Latest: {taskTitle(latest.upid)}</span>}
+        <strong>{t`Tasks`}</strong>
+        {running > 0 && <Badge tone="info">{t`${running} running`}</Badge>}
+        {latest && <span class="muted ellipsis">{t`Latest: ${taskTitle(latest.upid)}`}</span>}
       </button>
       <FailedTasks />
       {open && <TaskTable compact query={{ data: tasks }} />}

@@ -1,11 +1,13 @@
 import { CircleUser, LogOut, Moon, PanelLeft, Search, Sun, SunMoon, UserCog } from "lucide-preact";
 import { useEffect, useState } from "preact/hooks";
 import { logOut } from "@/api/login";
+import { t } from "@/lib/i18n";
 import logo from "@/logo.svg";
 import { CreateMenu } from "@/pages/guest/CreateMenu";
 import { link, navigate, session } from "@/state";
 import { theme } from "@/state/preferences";
 import { type Action, Button, Menu } from "@/ui";
+import { languageActions } from "./languages";
 import { SearchDialog } from "./SearchDialog";
 
 const setTheme = (value: typeof theme.value) => () => {
@@ -13,11 +15,12 @@ const setTheme = (value: typeof theme.value) => () => {
 };
 
 const USER_ACTIONS: Action[] = [
-  { label: "My account", icon: UserCog, run: () => navigate(link("account")) },
-  { label: "Light theme", icon: Sun, run: setTheme("light") },
-  { label: "Dark theme", icon: Moon, run: setTheme("dark") },
-  { label: "System theme", icon: SunMoon, run: setTheme("system") },
-  { label: "Log out", icon: LogOut, run: logOut },
+  { label: t`My account`, icon: UserCog, run: () => navigate(link("account")) },
+  { label: t`Light theme`, startsGroup: true, icon: Sun, run: setTheme("light") },
+  { label: t`Dark theme`, icon: Moon, run: setTheme("dark") },
+  { label: t`System theme`, icon: SunMoon, run: setTheme("system") },
+  ...languageActions(),
+  { label: t`Log out`, startsGroup: true, icon: LogOut, run: logOut },
 ];
 
 export function TopBar({ toggleDrawer }: { toggleDrawer: () => void }) {
@@ -34,15 +37,20 @@ export function TopBar({ toggleDrawer }: { toggleDrawer: () => void }) {
   return (
     <header class="topbar">
       <span class="phone-only">
-        <Button label="Resources" icon={PanelLeft} iconOnly run={toggleDrawer} />
+        <Button label={t`Resources`} icon={PanelLeft} iconOnly run={toggleDrawer} />
       </span>
       <a class="brand" href={link("datacenter")}>
         <img src={logo} alt="" width={26} height={26} />
         Kvorum
       </a>
-      <button type="button" class="button search-button" aria-label="Search Ctrl K" onClick={() => setSearching(true)}>
+      <button
+        type="button"
+        class="button search-button"
+        aria-label={t`Search Ctrl K`}
+        onClick={() => setSearching(true)}
+      >
         <Search />
-        <span class="secondary grow">Search</span> <kbd class="secondary">Ctrl K</kbd>
+        <span class="secondary grow">{t`Search`}</span> <kbd class="secondary">Ctrl K</kbd>
       </button>
       <CreateMenu />
       <Menu label={session.value?.user ?? ""} icon={CircleUser} actions={USER_ACTIONS} />

@@ -2,6 +2,7 @@ import { computed, signal } from "@preact/signals";
 import { ChevronRight, Lock } from "lucide-preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { splitList } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { link, navigate, resources, route } from "@/state";
 import { preference } from "@/state/preferences";
 import { classes, Name, openContextMenu, ResourceIcon, Segmented, Tags } from "@/ui";
@@ -126,11 +127,11 @@ export function Tree({ onNavigate }: { onNavigate: () => void }) {
   return (
     <nav
       class="sidebar"
-      aria-label="Resources"
+      aria-label={t`Resources`}
       style={{ "--size": `${width.value}px`, "--row-height": `${ROW_HEIGHT}px` }}
     >
       <Segmented
-        label="Group by"
+        label={t`Group by`}
         options={VIEWS}
         value={view.value}
         onChange={(value) => {
@@ -140,14 +141,14 @@ export function Tree({ onNavigate }: { onNavigate: () => void }) {
       <div
         ref={scroller}
         role="tree"
-        aria-label="Resources"
+        aria-label={t`Resources`}
         tabIndex={0}
         aria-activedescendant={virtual.indexes.includes(cursor) ? `tree-${cursor}` : undefined}
         onKeyDown={onKeyDown}
       >
         <div style={{ paddingTop: virtual.before, paddingBottom: virtual.after }}>{virtual.indexes.map(renderRow)}</div>
       </div>
-      <Splitter label="Width of the tree" size={width} edge="right" min={220} max={Math.round(innerWidth / 2)} />
+      <Splitter label={t`Width of the tree`} size={width} edge="right" min={220} max={Math.round(innerWidth / 2)} />
     </nav>
   );
 }

@@ -1,7 +1,9 @@
 /** Finds resources, pages and actions in what the browser already knows. */
+
 import { computed } from "@preact/signals";
 import type { LucideIcon } from "lucide-preact";
 import type { Resource } from "@/api";
+import { t } from "@/lib/i18n";
 import { pagesFor } from "@/pages/registry";
 import { guests, link, nodes, resourceLink, resourceName, route, storages } from "@/state";
 import type { Action } from "@/ui";
@@ -22,19 +24,19 @@ export interface Command {
 
 /** Other words under which users look for a page (by ID) or an action (by label). */
 const KEYWORDS: Record<string, string> = {
-  hardware: "disks network cpu memory cd dvd usb pci",
-  backups: "restore vzdump",
-  maintenance: "drain evacuate",
-  sdn: "network vlan vnet",
-  network: "bridge bond vlan",
-  security: "password 2fa tfa totp",
-  permissions: "acl rights",
-  "Back up now": "backup",
-  "Shut down": "shutdown",
-  Pause: "suspend",
-  Delete: "remove destroy",
-  "Create virtual machine": "new vm",
-  "Create container": "new ct lxc",
+  hardware: t`disks network cpu memory cd dvd usb pci`,
+  backups: t`restore vzdump`,
+  maintenance: t`drain evacuate`,
+  sdn: t`network vlan vnet`,
+  network: t`bridge bond vlan`,
+  security: t`password 2fa tfa totp`,
+  permissions: t`acl rights`,
+  [t`Back up now`]: "backup",
+  [t`Shut down`]: "shutdown",
+  [t`Pause`]: "suspend",
+  [t`Delete`]: t`remove destroy`,
+  [t`Create virtual machine`]: t`new vm`,
+  [t`Create container`]: t`new ct lxc`,
 };
 
 const index = computed(() =>
@@ -63,13 +65,13 @@ function startsWords(words: string[], ...texts: (string | undefined)[]): boolean
 
 /** Find the pages and, if `withActions`, the available actions of a resource or of the datacenter. */
 function commandsOf(resource: Resource | undefined, words: string[], withActions: boolean): Command[] {
-  const subject = resource ? resourceName(resource) : "Datacenter";
+  const subject = resource ? resourceName(resource) : t`Datacenter`;
   return [
     ...pagesOf(resource)
       .filter(({ id, title }) => startsWords(words, title, id, KEYWORDS[id]))
       .map(({ title, icon, href }) => ({ label: title, subject, icon, href })),
     ...(withActions ? actionsOf(resource) : [])
-      .filter(({ label, disabled }) => !disabled && label !== "Console" && startsWords(words, label, KEYWORDS[label]))
+      .filter(({ label, disabled }) => !disabled && label !== t`Console` && startsWords(words, label, KEYWORDS[label]))
       .map((action) => ({ label: action.label, subject, icon: action.icon, action })),
   ];
 }
@@ -100,7 +102,7 @@ export function findCommands(words: string[]): Command[] {
     ...named,
     ...pagesFor("account", {})
       .filter(({ id, title }) => startsWords(words, title, "account", KEYWORDS[id]))
-      .map(({ id, title, icon }) => ({ label: title, subject: "My account", icon, href: link("account", id) })),
+      .map(({ id, title, icon }) => ({ label: title, subject: t`My account`, icon, href: link("account", id) })),
     ...samples.flatMap((resource) => commandsOf(resource, words, false)),
   ];
   return [...new Map(found.map((command) => [command.subject + command.label, command])).values()].slice(

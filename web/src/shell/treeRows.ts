@@ -1,11 +1,13 @@
 /** The resource tree as a flat list of its visible rows. */
+
 import { Building2, Database, Folder, type LucideIcon, Tag } from "lucide-preact";
 import type { Resource, Storage } from "@/api";
 import { compareText, splitList } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { guests, link, nodeOffline, nodes, resourceLink, resourceName, storages } from "@/state";
 
-export const VIEWS = ["nodes", "pools", "tags", "storage"] as const;
-export type View = (typeof VIEWS)[number];
+export const VIEWS = { nodes: t`Nodes`, pools: t`Pools`, tags: t`Tags`, storage: t`Storage` };
+export type View = keyof typeof VIEWS;
 
 export interface TreeRow {
   key: string;
@@ -68,7 +70,7 @@ function groups(view: View): [TreeRow, Resource[]][] {
     .map(([name, members]) => [
       {
         key: `${view}/${name}`,
-        label: name || (isPools ? "No pool" : "No tag"),
+        label: name || (isPools ? t`No pool` : t`No tag`),
         level: 2,
         icon: isPools ? Folder : Tag,
         isTag: !isPools && Boolean(name),
@@ -79,13 +81,13 @@ function groups(view: View): [TreeRow, Resource[]][] {
 }
 
 export function treeRows(view: View, collapsed: Set<string>): TreeRow[] {
-  const root = { key: "datacenter", label: "Datacenter", level: 1, icon: Building2, href: link("datacenter") };
+  const root = { key: "datacenter", label: t`Datacenter`, level: 1, icon: Building2, href: link("datacenter") };
   return [
     root,
     ...groups(view).flatMap(([group, members]) => {
       const expanded = members.length ? !collapsed.has(group.key) : undefined;
       const children = (expanded ? members : []).map((member) => resourceRow(member, 3, group.key));
-      if (view === "storage") for (const child of children) child.label += ` on ${child.resource?.node}`;
+      if (view === "storage") for (const child of children) child.label = t`${child.label} on ${child.resource?.node}`;
       return [{ ...group, expanded }, ...children];
     }),
   ];

@@ -1,6 +1,9 @@
 /** The user's privileges. They only decide what the UI offers; the agent authorizes every request. */
+
 import { signal } from "@preact/signals";
 import { session } from "@/api/credentials";
+import { anyOf } from "@/lib/format";
+import { t } from "@/lib/i18n";
 
 /** Maps each ACL path to its privileges, with 1 for those that propagate. */
 export type Permissions = Record<string, Record<string, number>>;
@@ -21,8 +24,8 @@ export function canAnywhere(...privileges: string[]): boolean {
 
 /** Return the reason to disable an action, or undefined if the user has one of the privileges. */
 export function needs(path: string, ...privileges: string[]): string | undefined {
-  return can(path, ...privileges) ? undefined : `Requires ${privileges.join(" or ")} on ${path}`;
+  return can(path, ...privileges) ? undefined : t`Requires ${anyOf(privileges)} on ${path}`;
 }
 
 /** Like `needs`, for actions that no role allows. */
-export const needsRoot = () => (session.value?.user === "root@pam" ? undefined : "Requires a login as root@pam");
+export const needsRoot = () => (session.value?.user === "root@pam" ? undefined : t`Requires a login as root@pam`);

@@ -1,8 +1,10 @@
 /** Reloads the inventory when `/events` reports a change. */
+
 import { batch } from "@preact/signals";
 import { coalesce, errorText, get, invalidate, type Resource, type Result, revision, type Task } from "@/api";
 import { expired } from "@/api/credentials";
 import { renewTicket } from "@/api/login";
+import { t } from "@/lib/i18n";
 import { connectionError, nodes, onlineNodes, quorate, recentTasks, resources } from "./cluster";
 import { health, healthError, loadHealth } from "./health";
 import { can, type Permissions, permissions } from "./permissions";
@@ -22,7 +24,7 @@ async function hasQuorum(): Promise<boolean> {
 const loadInventory = coalesce(async () => {
   if (expired.peek()) return;
   const timer = setTimeout(() => {
-    connectionError.value = `${location.host} is not responding.`;
+    connectionError.value = t`${location.host} is not responding.`;
   }, NO_RESPONSE_MS);
   try {
     const [inventory, held] = await Promise.all([

@@ -1,76 +1,78 @@
 /** Task names and polling. */
+
 import { signal } from "@preact/signals";
 import { ApiError, get, invalidate, type Result, url } from "@/api";
 import { expired } from "@/api/credentials";
 import { capitalize } from "@/lib/format";
+import { t, verbatim } from "@/lib/i18n";
 
 export type TaskStatus = Result<"/nodes/{node}/tasks/{upid}/status">;
 
 const TITLES: Record<string, string> = {
-  vzdump: "Backup",
-  verifybackups: "Verify backups",
-  replicate: "Replication",
-  copybackups: "Copy backups",
-  filerestore: "File restore",
-  restoredisk: "Restore disk",
-  restoretest: "Restore test",
-  selftest: "Self-test",
-  selftestreset: "Failover drill",
-  changepassword: "Change repository password",
-  restoreconfig: "Restore configuration",
-  imgcopy: "Upload",
-  imgdel: "Delete volume",
-  trashrecover: "Recover from trash",
-  trashpurge: "Purge from trash",
-  qmigrate: "Migrate VM",
-  vncproxy: "Console",
-  termproxy: "Console",
-  vncshell: "Shell",
-  startall: "Start all guests",
-  reloadnetworkall: "Apply SDN changes",
-  stopall: "Stop all guests",
-  migrateall: "Migrate all guests",
-  aptupdate: "Refresh package lists",
-  srvstart: "Start",
-  srvstop: "Stop",
-  srvrestart: "Restart",
-  srvreload: "Reload",
-  qmsuspend: "Hibernate VM",
-  vzsuspend: "Pause CT",
-  suspendall: "Hibernate all guests",
-  vzupdateimage: "Update image of CT",
-  vzmigrate: "Migrate CT",
-  move_volume: "Move disk of CT",
-  resize: "Resize disk of",
-  prunebackups: "Prune backups on",
-  vzconsole: "Console",
-  spiceproxy: "Console",
-  spiceshell: "Shell",
-  ociregistrypull: "Pull OCI image",
-  rehearse: "Rehearse start",
-  aplupdate: "Update template list",
-  "auth-realm-sync": "Sync realm",
-  acmeregister: "Register ACME account",
-  acmeupdate: "Update ACME account",
-  acmedeactivate: "Deactivate ACME account",
-  acmenewcert: "Order certificate",
-  acmerenew: "Renew certificate",
-  acmerevoke: "Revoke certificate",
-  lvmcreate: "Create volume group",
-  lvmthincreate: "Create thin pool",
-  zfscreate: "Create ZFS pool",
-  dircreate: "Create directory",
+  vzdump: t`Backup`,
+  verifybackups: t`Verify backups`,
+  replicate: t`Replication`,
+  copybackups: t`Copy backups`,
+  filerestore: t`File restore`,
+  restoredisk: t`Restore disk`,
+  restoretest: t`Restore test`,
+  selftest: t`Self-test`,
+  selftestreset: t`Failover drill`,
+  changepassword: t`Change repository password`,
+  restoreconfig: t`Restore configuration`,
+  imgcopy: t`Upload`,
+  imgdel: t`Delete volume`,
+  trashrecover: t`Recover from trash`,
+  trashpurge: t`Purge from trash`,
+  qmigrate: t`Migrate VM`,
+  vncproxy: t`Console`,
+  termproxy: t`Console`,
+  vncshell: t`Shell`,
+  startall: t`Start all guests`,
+  reloadnetworkall: t`Apply SDN changes`,
+  stopall: t`Stop all guests`,
+  migrateall: t`Migrate all guests`,
+  aptupdate: t`Refresh package lists`,
+  srvstart: t`Start`,
+  srvstop: t`Stop`,
+  srvrestart: t`Restart`,
+  srvreload: t`Reload`,
+  qmsuspend: t`Hibernate VM`,
+  vzsuspend: t`Pause CT`,
+  suspendall: t`Hibernate all guests`,
+  vzupdateimage: t`Update image of CT`,
+  vzmigrate: t`Migrate CT`,
+  move_volume: t`Move disk of CT`,
+  resize: t`Resize disk of`,
+  prunebackups: t`Prune backups on`,
+  vzconsole: t`Console`,
+  spiceproxy: t`Console`,
+  spiceshell: t`Shell`,
+  ociregistrypull: t`Pull OCI image`,
+  rehearse: t`Rehearse start`,
+  aplupdate: t`Update template list`,
+  "auth-realm-sync": t`Sync realm`,
+  acmeregister: t`Register ACME account`,
+  acmeupdate: t`Update ACME account`,
+  acmedeactivate: t`Deactivate ACME account`,
+  acmenewcert: t`Order certificate`,
+  acmerenew: t`Renew certificate`,
+  acmerevoke: t`Revoke certificate`,
+  lvmcreate: t`Create volume group`,
+  lvmthincreate: t`Create thin pool`,
+  zfscreate: t`Create ZFS pool`,
+  dircreate: t`Create directory`,
 };
 const VERBS: Record<string, string> = {
-  shutdown: "Shut down",
-  rollback: "Roll back",
-  delsnapshot: "Delete snapshot of",
-  config: "Configure",
-  destroy: "Delete",
-  move: "Move disk of",
-  template: "Make template of",
+  shutdown: t`Shut down`,
+  rollback: t`Roll back`,
+  delsnapshot: t`Delete snapshot of`,
+  config: t`Configure`,
+  destroy: t`Delete`,
+  move: t`Move disk of`,
+  template: t`Make template of`,
 };
-const SUBJECTS: Record<string, string> = { qm: "VM", vz: "CT", ha: "HA guest" };
+const SUBJECTS: Record<string, string> = { qm: "VM", vz: "CT", ha: t`HA guest` };
 
 export const isUpid = (value: unknown): value is string => typeof value === "string" && value.startsWith("UPID:");
 export const taskPath = (upid: string) => url`/nodes/${upid.split(":")[1]}/tasks/${upid}`;
@@ -84,7 +86,7 @@ export function taskTitle(upid: string): string {
 }
 
 /** Add the server's form of a reference to a task log, which `Problem` shows as a link. */
-export const withLog = (message: string, upid: string) => `${message}\nsee 'kvorum task log ${upid}'`;
+export const withLog = (message: string, upid: string) => verbatim(`${message}\nsee 'kvorum task log ${upid}'`);
 
 /** The statuses of a request while a task restarts the agent or gateway that would answer it. */
 const AGENT_AWAY = [502, 503, 595];
@@ -101,7 +103,7 @@ export async function waitForTask(upid: string): Promise<string> {
     });
     if (task?.status !== "stopped") continue;
     invalidate();
-    if (taskFailed(task.exitstatus)) throw new Error(withLog(task.exitstatus ?? "The task failed", upid));
+    if (taskFailed(task.exitstatus)) throw new Error(withLog(task.exitstatus ?? t`The task failed`, upid));
     return task.exitstatus ?? "";
   }
 }

@@ -1,5 +1,6 @@
 import type { LucideIcon } from "lucide-preact";
 import { errorText } from "@/api";
+import { t } from "@/lib/i18n";
 import { toast } from "./toasts";
 
 export interface Action {
@@ -22,7 +23,7 @@ export async function perform({ run, disabled, label }: Action) {
   try {
     await run();
   } catch (error) {
-    toast(`${label} failed: ${errorText(error)}`, "error");
+    toast(t`${label} failed: ${errorText(error)}`, "error");
   }
 }
 

@@ -1,5 +1,6 @@
 import { Plus } from "lucide-preact";
 import { del, get, type Params, post, put, url, useApi } from "@/api";
+import { t } from "@/lib/i18n";
 import { type Action, Button } from "./Button";
 import { confirmAction, openForm } from "./FormDialog";
 import { type Field, updateParams, type Values } from "./fields";
@@ -46,9 +47,9 @@ export function CrudTable<T extends object>(props: CrudProps<T>) {
 
   const add = () =>
     openForm({
-      title: `Add ${noun}`,
+      title: t`Add ${noun}`,
       fields: fieldsFor(),
-      submitLabel: "Add",
+      submitLabel: t`Add`,
       request: (values) =>
         props.createAtItem
           ? post(path + url`/${values[idKey] ?? ""}`, toCreate({ ...values, [idKey]: undefined }))
@@ -56,7 +57,7 @@ export function CrudTable<T extends object>(props: CrudProps<T>) {
     });
   const edit = (row: T) =>
     openForm({
-      title: `Edit ${noun} ${row[idKey]}`,
+      title: t`Edit ${noun} ${row[idKey]}`,
       fields: fieldsFor(row).map((field) =>
         field.createOnly || field.name === idKey ? { ...field, readOnly: true } : field,
       ),
@@ -71,20 +72,20 @@ export function CrudTable<T extends object>(props: CrudProps<T>) {
   function actions(row: T): Action[] {
     const disabled = props.disabled || props.locked?.(row);
     return [
-      { label: "Edit", disabled, run: () => edit(row) },
+      { label: t`Edit`, disabled, run: () => edit(row) },
       ...(props.actions?.(row) ?? []),
       {
-        label: "Remove",
+        label: t`Remove`,
         disabled: props.cannotRemove ? props.cannotRemove(row) : disabled,
         danger: true,
-        run: () => confirmAction(`Remove ${noun} ${row[idKey]}`, removal(row), del(itemPath(row))),
+        run: () => confirmAction(t`Remove ${noun} ${row[idKey]}`, removal(row), del(itemPath(row))),
       },
     ];
   }
 
   return (
     <Table
-      empty={`No ${noun} has been added.`}
+      empty={t`No ${noun} has been added.`}
       {...props}
       query={query}
       rowKey={(row) => String(row[idKey])}
@@ -92,7 +93,7 @@ export function CrudTable<T extends object>(props: CrudProps<T>) {
       toolbar={
         <>
           {props.toolbar}
-          <Button label={`Add ${noun}`} icon={Plus} primary disabled={props.disabled} run={add} />
+          <Button label={t`Add ${noun}`} icon={Plus} primary disabled={props.disabled} run={add} />
         </>
       }
     />

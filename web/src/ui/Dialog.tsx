@@ -2,6 +2,7 @@ import { signal } from "@preact/signals";
 import { X } from "lucide-preact";
 import { type ComponentChildren, Fragment } from "preact";
 import { useLayoutEffect, useRef } from "preact/hooks";
+import { t } from "@/lib/i18n";
 import { Button, classes } from "./Button";
 
 const dialogs = signal<{ id: number; content: ComponentChildren }[]>([]);
@@ -69,7 +70,7 @@ export function Dialog({ title, onClose, wide, children }: DialogProps) {
     <dialog ref={ref} class={classes(wide && "wide")} aria-label={title} onCancel={onCancel} onClose={onClosed}>
       <div class="dialog-header">
         <h2>{title}</h2>
-        {onClose && <Button label="Close" icon={X} iconOnly run={onClose} />}
+        {onClose && <Button label={t`Close`} icon={X} iconOnly run={onClose} />}
       </div>
       {children}
     </dialog>

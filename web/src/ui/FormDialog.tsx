@@ -2,6 +2,7 @@ import type { ComponentChildren } from "preact";
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import type { ApiRequest } from "@/api";
 import { cliCommand } from "@/lib/cli";
+import { t, verbatim } from "@/lib/i18n";
 import { Button, classes } from "./Button";
 import { Dialog, openDialog } from "./Dialog";
 import { Copyable, Notice } from "./display";
@@ -23,7 +24,7 @@ export function confirmAction(
   title: string,
   consequence: ComponentChildren,
   request: ApiRequest,
-  submitLabel = "Remove",
+  submitLabel = t`Remove`,
 ) {
   return openForm({ title, intro: consequence, request: () => request, submitLabel, danger: true });
 }
@@ -32,8 +33,8 @@ function Failure({ text, rebase }: { text: string; rebase?: () => unknown }) {
   if (!rebase || !text.includes("file change by other user")) return <Notice tone="error">{text}</Notice>;
   return (
     <Notice tone="error">
-      <p>This configuration changed after you opened the dialog. Nothing was saved.</p>
-      <Button label="Reload and keep my edits" run={rebase} />
+      <p>{t`This configuration changed after you opened the dialog. Nothing was saved.`}</p>
+      <Button label={t`Reload and keep my edits`} run={rebase} />
     </Notice>
   );
 }
@@ -46,10 +47,10 @@ function DiscardPrompt({ keep, discard }: { keep: () => void; discard: () => voi
     return () => previous?.focus();
   }, []);
   return (
-    <div ref={element} class="dialog-footer discard warning" role="alertdialog" aria-label="Discard your changes?">
-      <strong>Discard your changes?</strong>
-      <Button label="Keep editing" run={keep} />
-      <Button label="Discard" danger run={discard} />
+    <div ref={element} class="dialog-footer discard warning" role="alertdialog" aria-label={t`Discard your changes?`}>
+      <strong>{t`Discard your changes?`}</strong>
+      <Button label={t`Keep editing`} run={keep} />
+      <Button label={t`Discard`} danger run={discard} />
     </div>
   );
 }
@@ -64,7 +65,10 @@ function FormDialog<Response>({ form, loaded, close }: { form: Form<Response>; l
   useLayoutEffect(() => {
     element.current?.querySelector("[aria-current=step]")?.scrollIntoView({ block: "nearest", inline: "center" });
   }, [step]);
-  useLayoutEffect(() => focus("[aria-invalid=true]:not(fieldset), [aria-invalid=true] input"), [state.rejections]);
+  useLayoutEffect(
+    () => focus(verbatim("[aria-invalid=true]:not(fieldset), [aria-invalid=true] input")),
+    [state.rejections],
+  );
 
   const secrets = fields.filter((field) => field.secret || field.type === "password").map((field) => field.name);
   const command = form.cli?.(state.submitted) ?? (request && cliCommand(request, secrets));
@@ -83,7 +87,7 @@ function FormDialog<Response>({ form, loaded, close }: { form: Form<Response>; l
     <Dialog title={form.title} onClose={dismiss} wide={Boolean(step)}>
       <form ref={element} class={classes(step && "wizard")} noValidate onSubmit={onSubmit}>
         {step && (
-          <nav class="steps" aria-label="Steps">
+          <nav class="steps" aria-label={t`Steps`}>
             {steps.map((name) => (
               <button key={name} type="button" aria-current={name === step && "step"} onClick={() => state.goTo(name)}>
                 {name}
@@ -116,7 +120,7 @@ function FormDialog<Response>({ form, loaded, close }: { form: Form<Response>; l
           {upid && <TaskView key={upid} upid={upid} />}
           {command && (
             <details class="cli">
-              <summary>CLI command</summary>
+              <summary>{t`CLI command`}</summary>
               <Copyable text={command} />
             </details>
           )}
@@ -126,12 +130,12 @@ function FormDialog<Response>({ form, loaded, close }: { form: Form<Response>; l
           {fields.some((field) => field.advanced && field.step === step) && (
             <label class="inline">
               <input type="checkbox" checked={state.advanced} onChange={() => state.setAdvanced(!state.advanced)} />
-              Advanced
+              {t`Advanced`}
             </label>
           )}
-          <Button label={busy ? "Continue in background" : "Cancel"} run={step ? dismiss : close} />
+          <Button label={busy ? t`Continue in background` : t`Cancel`} run={step ? dismiss : close} />
           {step && step !== steps[0] && !busy && (
-            <Button label="Back" run={() => state.goTo(steps[steps.indexOf(step) - 1])} />
+            <Button label={t`Back`} run={() => state.goTo(steps[steps.indexOf(step) - 1])} />
           )}
           <button
             type="submit"
@@ -139,7 +143,7 @@ function FormDialog<Response>({ form, loaded, close }: { form: Form<Response>; l
             aria-disabled={busy || Boolean(state.blocked)}
           >
             {busy && <span class="spinner" />}
-            {state.nextStep ? "Next" : (form.submitLabel ?? "Save")}
+            {state.nextStep ? t`Next` : (form.submitLabel ?? t`Save`)}
           </button>
         </div>
       </form>

@@ -1,6 +1,7 @@
 import type { FunctionComponent } from "preact";
 import { useId, useLayoutEffect, useRef } from "preact/hooks";
 import { useQuery } from "@/api";
+import { t } from "@/lib/i18n";
 import { availableStorages } from "@/state";
 import { classes } from "./Button";
 import { Checkbox, DateInput, FileInput, Select, TextArea, TextInput, useSettled } from "./controls";
@@ -62,7 +63,7 @@ export function FormField({ field, values, error, hidden, isEdited, onChange, on
   if (key !== firstKey.current) firstKey.current = undefined;
   const isListed = choices?.some((choice) => choice.value === String(value));
   const isStale = isSelect && !firstKey.current && !isBlank(value) && isListed === false;
-  const stale = isStale && isEdited ? "This is not available with your other choices. Select another." : undefined;
+  const stale = isStale && isEdited ? t`This is not available with your other choices. Select another.` : undefined;
   onProblem?.(stale);
 
   // Preselect the first choice of a required select, and replace a stale value that the user did not choose.

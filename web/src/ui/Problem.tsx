@@ -1,3 +1,4 @@
+import { t } from "@/lib/i18n";
 import { explain } from "@/lib/problems";
 import { link, nodes, storages } from "@/state";
 import { requestedTask } from "@/state/tasks";
@@ -31,9 +32,7 @@ export function Problem({ text }: { text: string }) {
           onClick={() => {
             requestedTask.value = { upid };
           }}
-        >
-          Show task log
-        </button>
+        >{t`Show task log`}</button>
       )}
     </>
   );

@@ -1,7 +1,9 @@
 /** The true state of a guest, node or storage, with its problems. */
+
 import { TriangleAlert } from "lucide-preact";
 import type { Resource } from "@/api";
-import { capitalize, plural } from "@/lib/format";
+import { msgid, plural } from "@/lib/i18n";
+import { stateLabel } from "@/lib/states";
 import { resourceLink } from "@/state";
 import { type HealthProblem, problemsOf, stateOf } from "@/state/health";
 import { Badge, statusTone } from "./display";
@@ -14,7 +16,7 @@ const MAX_BADGES = 2;
 
 const stateTone = (state: string): Tone =>
   /^(crashed|unavailable|node_offline)$/.test(state) ? "error" : statusTone(state);
-const words = (state: string) => state.replace("_", " ");
+
 const openProblems = (resource: Resource) =>
   problemsOf(resource).filter(({ kind, acknowledgement }) => !acknowledgement && !STATE_KINDS.test(kind));
 
@@ -31,7 +33,10 @@ export function resourceTone(resource: Resource): Tone {
 
 /** The state and the problems in words, for a tooltip. */
 export function resourceTitle(resource: Resource): string {
-  return [words(stateOf(resource)), ...new Set(openProblems(resource).map(({ title }) => title))].join("; ");
+  return [
+    stateLabel(stateOf(resource)).toLocaleLowerCase(),
+    ...new Set(openProblems(resource).map(({ title }) => title)),
+  ].join("; ");
 }
 
 /** `compact` shows all problems as one small badge, for a table cell. */
@@ -45,16 +50,19 @@ export function ResourceStatus({ resource, compact }: { resource: Resource; comp
       : titles.map((title) => problems.filter((problem) => problem.title === title));
   return (
     <span class="resource-status">
-      <Badge tone={stateTone(state)}>{capitalize(words(state))}</Badge>
+      <Badge tone={stateTone(state)}>{stateLabel(state)}</Badge>
       {problems.length > 0 &&
         badges.map((group) => {
-          const label = badges.length === titles.length ? group[0].title : plural(group.length, "problem");
+          const label =
+            badges.length === titles.length ? group[0].title : plural(group.length, msgid`# problem`, `# problems`);
           return (
             <a
               key={label}
               class={`badge ${problemTone(group[0])}`}
               href={resourceLink(resource)}
-              aria-label={compact ? `${plural(group.length, "problem")}: ${titles.join(", ")}` : undefined}
+              aria-label={
+                compact ? `${plural(group.length, msgid`# problem`, `# problems`)}: ${titles.join(", ")}` : undefined
+              }
               title={group.map(({ cause }) => cause).join("\n")}
             >
               <TriangleAlert />

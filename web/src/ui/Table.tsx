@@ -4,6 +4,7 @@ import type { ComponentChildren } from "preact";
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import type { Query } from "@/api";
 import { compareText } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { type Action, Button, classes, perform } from "./Button";
 import { Card, Empty, Loaded } from "./display";
 import { Menu, openContextMenu } from "./Menu";
@@ -70,7 +71,7 @@ function compare(a: unknown, b: unknown): number {
 }
 
 function editOnDoubleClick(event: MouseEvent, actions: Action[] = []) {
-  const edit = actions.find((action) => action.label === "Edit");
+  const edit = actions.find((action) => action.label === t`Edit`);
   if (edit && !(event.target as Element).closest("a, button, input")) perform(edit);
 }
 
@@ -78,7 +79,7 @@ function RowActions({ actions: [first, ...others] }: { actions: Action[] }) {
   return (
     <div class="row-actions">
       {first && <Button {...first} />}
-      {others.length > 0 && <Menu label="More actions" icon={Ellipsis} iconOnly actions={others} />}
+      {others.length > 0 && <Menu label={t`More actions`} icon={Ellipsis} iconOnly actions={others} />}
     </div>
   );
 }
@@ -94,7 +95,7 @@ export function Table<T>({
   compact,
   toolbar,
   bulk,
-  empty = "No entries.",
+  empty = t`No entries.`,
 }: TableProps<T> & KeyedIfActive<T>) {
   const [filter, setFilter] = useState("");
   const [sort, setSort] = useState({ title: "", direction: 1 });
@@ -181,7 +182,7 @@ export function Table<T>({
           <td class="narrow">
             <input
               type="checkbox"
-              aria-label={`Select ${key}`}
+              aria-label={t`Select ${key}`}
               checked={checked.has(key)}
               onChange={() => toggle(key)}
             />
@@ -206,7 +207,7 @@ export function Table<T>({
               <RowActions actions={actions(row)} />
             ) : (
               <div class="row-actions">
-                <Menu label="More actions" icon={Ellipsis} iconOnly actions={() => rowActions(row)} />
+                <Menu label={t`More actions`} icon={Ellipsis} iconOnly actions={() => rowActions(row)} />
               </div>
             )}
           </td>
@@ -220,8 +221,8 @@ export function Table<T>({
       {(all.length > FILTER_ABOVE || filter) && (
         <input
           type="search"
-          placeholder="Filter"
-          aria-label="Filter"
+          placeholder={t`Filter`}
+          aria-label={t`Filter`}
           value={filter}
           onInput={(event) => setFilter(event.currentTarget.value)}
         />
@@ -233,7 +234,7 @@ export function Table<T>({
   return (
     <Card title={title} toolbar={controls} flush>
       <Loaded query={query}>
-        {() => !rows.length && <Empty>{all.length ? "Nothing matches the filter." : empty}</Empty>}
+        {() => !rows.length && <Empty>{all.length ? t`Nothing matches the filter.` : empty}</Empty>}
       </Loaded>
       {rows.length > 0 && (
         // biome-ignore lint/a11y/noNoninteractiveTabindex: keyboard users must be able to scroll
@@ -249,7 +250,7 @@ export function Table<T>({
                   <th class="narrow">
                     <input
                       type="checkbox"
-                      aria-label="Select all"
+                      aria-label={t`Select all`}
                       checked={selected.length === rows.length}
                       onChange={(event) =>
                         setChecked(new Set(event.currentTarget.checked && rowKey ? rows.map(rowKey) : []))
@@ -260,7 +261,7 @@ export function Table<T>({
                 {columns.map(renderHeading)}
                 {rowActions && (
                   <th class="actions">
-                    <span class="visually-hidden">Actions</span>
+                    <span class="visually-hidden">{t`Actions`}</span>
                   </th>
                 )}
               </tr>

@@ -1,6 +1,8 @@
 /** Guest tags in the colours and order of the datacenter's tag style. */
+
 import { Fragment } from "preact";
 import { splitList } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { type TagColors, tagStyle } from "@/state/tagStyle";
 import type { Field } from "./fields";
 import "@/styles/tags.css";
@@ -54,13 +56,13 @@ export function Tags({ tags, inTree }: { tags?: string; inTree?: boolean }) {
 }
 
 export const tagError = (tag: unknown) =>
-  !/^\w[\w+.-]*$/.test(String(tag)) && `“${tag}” is not a valid tag. Use a-z, digits and _, then also + - and dots.`;
+  !/^\w[\w+.-]*$/.test(String(tag)) && t`“${tag}” is not a valid tag. Use a-z, digits and _, then also + - and dots.`;
 
 /** The properties of a field that edits a list of tags. */
 export const TAG_LIST: Partial<Field> = {
   type: "chips",
   areTags: true,
   separator: ";",
-  placeholder: "Type a tag and press Enter",
+  placeholder: t`Type a tag and press Enter`,
   validate: tagError,
 };

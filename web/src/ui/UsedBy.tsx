@@ -1,4 +1,6 @@
 import { type Result, useApi } from "@/api";
+import { someOf } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { needs } from "@/state";
 
 const SHOWN = 10;
@@ -9,8 +11,8 @@ export function UsedBy({ kind, id }: { kind: string; id: string }) {
   const { data } = useApi<Result<"/cluster/used-by">>(path, { kind, id });
   const holders = [...new Set(data?.references.map(({ holder }) => holder))];
   if (!holders.length) return null;
-  const more = holders.length > SHOWN ? ` and ${holders.length - SHOWN} more` : "";
-  return <p>{`Used by ${holders.slice(0, SHOWN).join(", ")}${more}.`}</p>;
+
+  return <p>{t`Used by ${someOf(holders, SHOWN)}.`}</p>;
 }
 
 /** Returns the text of a removal dialog, followed by the object's users. */

@@ -1,5 +1,7 @@
 /** Form controls for single values, and what all controls share. */
+
 import { useEffect, useState } from "preact/hooks";
+import { t } from "@/lib/i18n";
 import { type Choice, type ControlProps, isChecked } from "./fields";
 
 const TYPING_PAUSE_MS = 500;
@@ -62,7 +64,7 @@ export function Select(props: ControlProps) {
       onChange={(event) => onChange(event.currentTarget.value)}
     >
       {!(field.required && text) && (
-        <option value="">{field.placeholder ?? (field.required ? "None available" : "Default")}</option>
+        <option value="">{field.placeholder ?? (field.required ? t`None available` : t`Default`)}</option>
       )}
       <Options choices={including(choices, [text])} />
     </select>
@@ -92,7 +94,7 @@ export function TextInput(props: ControlProps) {
       )}
       {choices.length > 0 && !field.readOnly && (
         <select
-          aria-label="Choose from a list"
+          aria-label={t`Choose from a list`}
           value={choices.some((choice) => choice.value === text) ? text : ""}
           onChange={(event) => onChange(event.currentTarget.value)}
         >

@@ -1,9 +1,12 @@
 /** Small presentational components. */
+
 import { Check, CircleAlert, CircleCheck, Copy, Info, TriangleAlert } from "lucide-preact";
 import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
 import type { Query } from "@/api";
-import { capitalize, percent } from "@/lib/format";
+import { percent } from "@/lib/format";
+import { t } from "@/lib/i18n";
+import { stateLabel } from "@/lib/states";
 import { Button } from "./Button";
 import { Problem } from "./Problem";
 import type { Tone } from "./toasts";
@@ -55,20 +58,8 @@ export function statusTone(status = ""): Tone {
   return /^(stopped|disabled|ignored|template|idle|skipped)$/.test(status) ? "neutral" : "warning";
 }
 
-const STATUS_LABELS: Record<string, string> = {
-  ok: "OK",
-  fence: "Awaiting failover",
-  fenced: "Shut out",
-  recovery: "Recovering",
-  freeze: "On hold",
-  migrate: "Migrating",
-  relocate: "Moving",
-  request_start: "Starting",
-  request_stop: "Stopping",
-};
-
 export function Status({ value = "unknown" }: { value?: string }) {
-  return <Badge tone={statusTone(value)}>{STATUS_LABELS[value] ?? capitalize(value.replaceAll("_", " "))}</Badge>;
+  return <Badge tone={statusTone(value)}>{stateLabel(value)}</Badge>;
 }
 
 export function Empty({ children }: Parent) {
@@ -78,7 +69,7 @@ export function Empty({ children }: Parent) {
 export function Loading() {
   return (
     <div class="empty" aria-busy="true">
-      <span class="spinner" /> Loading…
+      <span class="spinner" /> {t`Loading…`}
     </div>
   );
 }
@@ -112,7 +103,7 @@ function Bar({ fraction }: { fraction: number }) {
   const tone = fraction > 0.9 ? "error" : fraction > 0.8 ? "warning" : "info";
   return (
     <span class={`bar ${tone}`}>
-      <span style={{ width: percent(Math.min(fraction, 1)) }} />
+      <span style={{ width: `${Math.min(fraction, 1) * 100}%` }} />
     </span>
   );
 }
@@ -158,7 +149,7 @@ export function Copyable({ text }: { text: string }) {
   return (
     <div class="copyable">
       <code>{text}</code>
-      <Button label="Copy" icon={copied === text ? Check : Copy} iconOnly run={copy} />
+      <Button label={t`Copy`} icon={copied === text ? Check : Copy} iconOnly run={copy} />
     </div>
   );
 }
@@ -171,15 +162,16 @@ export function Segmented<T extends string>({
   onChange,
 }: {
   label: string;
-  options: readonly T[];
+  /** The label of each value. */
+  options: Record<T, string>;
   value: T;
   onChange: (value: T) => void;
 }) {
   return (
     <fieldset class="segmented" aria-label={label}>
-      {options.map((option) => (
+      {(Object.keys(options) as T[]).map((option) => (
         <button key={option} type="button" aria-pressed={option === value} onClick={() => onChange(option)}>
-          {capitalize(option)}
+          {options[option]}
         </button>
       ))}
     </fieldset>

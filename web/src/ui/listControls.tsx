@@ -3,6 +3,7 @@
 import { ChevronDown, ChevronUp, GripVertical, X } from "lucide-preact";
 import { useRef, useState } from "preact/hooks";
 import { splitList } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { Button } from "./Button";
 import { aria, including, Options, typed } from "./controls";
 import type { Choice, ControlProps } from "./fields";
@@ -58,8 +59,8 @@ export function MultiSelect(props: ControlProps) {
       {props.choices.length > FILTER_ABOVE && (
         <input
           type="search"
-          aria-label="Filter"
-          placeholder={`Filter (${items.length} selected)`}
+          aria-label={t`Filter`}
+          placeholder={t`Filter (${items.length} selected)`}
           value={filter}
           onInput={(event) => setFilter(event.currentTarget.value)}
           onKeyDown={(event) => event.key === "Enter" && event.preventDefault()}
@@ -68,8 +69,8 @@ export function MultiSelect(props: ControlProps) {
       {matches.slice(0, MAX_CHECKBOXES).map((choice) => (
         <Check key={choice.value} choice={choice} checked={items.includes(choice.value)} toggle={toggle} />
       ))}
-      {matches.length > MAX_CHECKBOXES && <small>Use the filter to see more.</small>}
-      {!matches.length && <small>None available</small>}
+      {matches.length > MAX_CHECKBOXES && <small>{t`Use the filter to see more.`}</small>}
+      {!matches.length && <small>{t`None available`}</small>}
     </fieldset>
   );
 }
@@ -108,16 +109,16 @@ export function OrderedList(props: ControlProps) {
                 </span>
                 <Check choice={choice} checked={at >= 0} toggle={toggle} />
                 {at >= 0 && (
-                  <Button label={`Move ${label} up`} icon={ChevronUp} iconOnly run={() => move(value, at - 1)} />
+                  <Button label={t`Move ${label} up`} icon={ChevronUp} iconOnly run={() => move(value, at - 1)} />
                 )}
                 {at >= 0 && (
-                  <Button label={`Move ${label} down`} icon={ChevronDown} iconOnly run={() => move(value, at + 1)} />
+                  <Button label={t`Move ${label} down`} icon={ChevronDown} iconOnly run={() => move(value, at + 1)} />
                 )}
               </li>
             );
           })}
       </ul>
-      {!all.length && <small>None available</small>}
+      {!all.length && <small>{t`None available`}</small>}
     </fieldset>
   );
 }
@@ -166,7 +167,7 @@ export function Chips(props: ControlProps) {
           {!field.readOnly && (
             <button
               type="button"
-              aria-label={`Remove ${chip}`}
+              aria-label={t`Remove ${chip}`}
               onClick={() =>
                 update(
                   chips.filter((one) => one !== chip),
@@ -206,7 +207,7 @@ export function Priorities(props: ControlProps) {
   }
   return (
     <fieldset {...group(props)} class="checklist">
-      <small class="heading">Priority (the highest is preferred)</small>
+      <small class="heading">{t`Priority (the highest is preferred)`}</small>
       <ul>
         {including(props.choices, initial).map((choice) => (
           <li key={choice.value}>
@@ -214,7 +215,7 @@ export function Priorities(props: ControlProps) {
             <input
               inputMode="numeric"
               autocomplete="off"
-              aria-label={`Priority of ${choice.label}`}
+              aria-label={t`Priority of ${choice.label}`}
               placeholder={chosen.has(choice.value) ? "0" : ""}
               value={unescapeItem(chosen.get(choice.value))}
               onInput={(event) => {

@@ -1,4 +1,5 @@
 /** Form fields derived from the option tables that the API lists. */
+import { t } from "@/lib/i18n";
 import type { Field } from "./fields";
 
 export interface OptionDefinition {
@@ -53,7 +54,7 @@ export function optionField(option: OptionDefinition): Field {
     min: option.minimum,
     max: option.maximum,
     implied: type === "checkbox" ? Number(option.default) : undefined,
-    placeholder: option.default ? `Default (${option.default})` : undefined,
+    placeholder: option.default ? t`Default (${option.default})` : undefined,
   };
 }
 

@@ -1,6 +1,8 @@
 /** Choices for select fields. */
+
 import { get, type Params, type Result, url } from "@/api";
 import { bytes, splitList } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { can, guestLabel, guests, nodes, storagePath, storages } from "@/state";
 import type { Choice, Option } from "./fields";
 
@@ -26,14 +28,14 @@ export function storageOptions(node: unknown, content: string): Option[] {
     .sort((a, b) => (b.shared ?? 0) - (a.shared ?? 0))
     .map(({ storage, avail }) => ({
       value: storage,
-      label: avail === undefined ? storage : `${storage} (${bytes(avail)} free)`,
+      label: avail === undefined ? storage : t`${storage} (${bytes(avail)} free)`,
     }));
 }
 
 /** Turn `local:iso/debian.iso` into "debian.iso on local". */
 export function volumeLabel(volid: string): string {
   const [, storage, name] = volid.match(/^([^/:]+):(?:.*\/)?(.+)$/) ?? [];
-  return storage ? `${name} on ${storage}` : volid;
+  return storage ? t`${name} on ${storage}` : volid;
 }
 
 export async function volumeOptions(node: unknown, content: string): Promise<Choice[]> {
@@ -50,11 +52,11 @@ export async function bridgeOptions(node: unknown): Promise<Option[]> {
   return bridges.map(({ iface, exists }) => ({
     value: iface,
     label: iface,
-    disabled: exists === 0 && "not applied yet",
+    disabled: exists === 0 && t`not applied yet`,
   }));
 }
 
-export const IN_MAINTENANCE = "in maintenance";
+export const IN_MAINTENANCE = t`in maintenance`;
 
 /** List the online nodes as places for a new guest, with their free memory or maintenance mode. */
 export async function placementOptions(): Promise<Choice[]> {
@@ -64,7 +66,7 @@ export async function placementOptions(): Promise<Choice[]> {
   return nodes.value
     .filter((node) => node.status === "online")
     .map(({ node, maxmem, mem = 0 }) => {
-      const free = maxmem ? `${bytes(maxmem - mem)} memory free` : undefined;
+      const free = maxmem ? t`${bytes(maxmem - mem)} memory free` : undefined;
       return { value: node, label: node, detail: inMaintenance?.includes(node) ? IN_MAINTENANCE : free };
     });
 }

@@ -2,29 +2,37 @@
 
 import { useRef } from "preact/hooks";
 import { type Result, useApi } from "@/api";
-import { capitalize, plural } from "@/lib/format";
+import { capitalize, sequence } from "@/lib/format";
+import { language, msgid, plural, t, verbatim } from "@/lib/i18n";
 import { formatProperties, parseProperties } from "@/lib/properties";
 import { Options, typed, useSettled } from "./controls";
 import type { ControlProps } from "./fields";
 import { isChecked, labelled, toChoice } from "./fields";
 import { escapeItem, group, unescapeItem } from "./listControls";
 
-/** The retention rules in the order in which they apply, with the period of each. */
-const PERIODS = { last: "", hourly: "hour", daily: "day", weekly: "week", monthly: "month", yearly: "year" };
+/** The retention rules in the order in which they apply, with a label and what each keeps. */
+const PERIODS: Record<string, [string, (count: number) => string]> = {
+  last: [t`Last`, (count) => plural(count, msgid`the last # backup`, `the last # backups`)],
+  hourly: [t`Hourly`, (count) => plural(count, msgid`one for each of # hour`, `one for each of # hours`)],
+  daily: [t`Daily`, (count) => plural(count, msgid`one for each of # day`, `one for each of # days`)],
+  weekly: [t`Weekly`, (count) => plural(count, msgid`one for each of # week`, `one for each of # weeks`)],
+  monthly: [t`Monthly`, (count) => plural(count, msgid`one for each of # month`, `one for each of # months`)],
+  yearly: [t`Yearly`, (count) => plural(count, msgid`one for each of # year`, `one for each of # years`)],
+};
 
 const SCHEDULES = {
-  "*/30": "Every 30 minutes",
-  hourly: "Every hour",
-  "*/2:00": "Every two hours",
-  "21:00": "Every day at 21:00",
-  "2,22:30": "Every day at 02:30 and 22:30",
-  "mon..fri 2:30": "Monday to Friday at 02:30",
-  "sun 1:00": "Every Sunday at 01:00",
-  "sat *-1..7 15:00": "The first Saturday of the month at 15:00",
-  monthly: "The first day of the month",
-  yearly: "The first day of the year",
+  "*/30": t`Every 30 minutes`,
+  hourly: t`Every hour`,
+  "*/2:00": t`Every two hours`,
+  "21:00": t`Every day at 21:00`,
+  "2,22:30": t`Every day at 02:30 and 22:30`,
+  "mon..fri 2:30": t`Monday to Friday at 02:30`,
+  [verbatim("sun 1:00")]: t`Every Sunday at 01:00`,
+  [verbatim("sat *-1..7 15:00")]: t`The first Saturday of the month at 15:00`,
+  monthly: t`The first day of the month`,
+  yearly: t`The first day of the year`,
 };
-const RUN_TIME = new Intl.DateTimeFormat("en-GB", {
+const RUN_TIME = new Intl.DateTimeFormat(language === "en" ? "en-GB" : language, {
   weekday: "short",
   day: "numeric",
   month: "short",
@@ -35,14 +43,13 @@ const RUN_TIME = new Intl.DateTimeFormat("en-GB", {
 });
 
 function retentionText(rules: Record<string, string>): string {
-  const parts = Object.entries(PERIODS).flatMap(([rule, period]) => {
+  const parts = Object.entries(PERIODS).flatMap(([rule, [, kept]]) => {
     const count = Number(rules[`keep-${rule}`]);
-    if (!(count > 0)) return [];
-    return period ? `one for each of ${plural(count, period)}` : `the last ${plural(count, "backup")}`;
+    return count > 0 ? kept(count) : [];
   });
-  if (parts.length) return `Keeps ${parts.join(", then ")}.`;
+  if (parts.length) return t`Keeps ${sequence(parts)}.`;
   return Object.values(rules).length && Object.values(rules).every((count) => count === "0")
-    ? "Keeps all backups."
+    ? t`Keeps all backups.`
     : "";
 }
 
@@ -57,9 +64,9 @@ export function Retention(props: ControlProps) {
   }
   return (
     <fieldset {...group(props)} class="retention">
-      {Object.keys(PERIODS).map((rule) => (
+      {Object.entries(PERIODS).map(([rule, [label]]) => (
         <label key={rule}>
-          <small>{capitalize(rule)}</small>
+          <small>{label}</small>
           <input
             inputMode="numeric"
             autocomplete="off"
@@ -74,7 +81,7 @@ export function Retention(props: ControlProps) {
       <div>
         <label class="inline">
           <input type="checkbox" checked={keepsAll} onChange={toggleAll} />
-          Keep all backups
+          {t`Keep all backups`}
         </label>
         <small>{retentionText(rules)}</small>
       </div>
@@ -88,10 +95,10 @@ function NextRuns({ schedule }: { schedule: string }) {
     { schedule, iterations: 3 },
     { live: false },
   );
-  const problem = error?.replace(/^schedule: /, "") ?? (data?.length === 0 && "This schedule never runs.");
+  const problem = error?.replace(/^schedule: /, "") ?? (data?.length === 0 && t`This schedule never runs.`);
   // The space keeps the height while the runs load.
   const runs = data
-    ? `Next runs: ${data.map(({ timestamp }) => RUN_TIME.format(timestamp * 1000)).join("; ")}`
+    ? t`Next runs: ${data.map(({ timestamp }) => RUN_TIME.format(timestamp * 1000)).join("; ")}`
     : "\u00a0";
   return <small class={problem ? "field-warning warning" : undefined}>{problem ? capitalize(problem) : runs}</small>;
 }
@@ -105,13 +112,13 @@ export function Schedule(props: ControlProps) {
     <>
       <div class="schedule">
         <select
-          aria-label="Preset"
+          aria-label={t`Preset`}
           disabled={field.readOnly}
           value={presets.some(({ value }) => value === text) ? text : ""}
           onChange={(event) => onChange(event.currentTarget.value)}
         >
           <option value="" disabled>
-            {text ? "Custom" : "Choose a preset"}
+            {text ? t`Custom` : t`Choose a preset`}
           </option>
           <Options choices={presets} />
         </select>

@@ -1,7 +1,9 @@
 /** Task tables, live logs and result messages. */
+
 import { useState } from "preact/hooks";
 import { type ApiRequest, del, get, type Result, send, type Task, useQuery } from "@/api";
 import { capitalize, dateTime, duration } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { plainText } from "@/lib/problems";
 import { needs, session } from "@/state";
 import {
@@ -26,8 +28,8 @@ const LOG_PAGE = 5000;
 /** Wait for a task and announce its success. Throws if it failed. */
 export async function reportTask(upid: string) {
   const status = await waitForTask(upid);
-  if (status === "OK") toast(`${taskTitle(upid)}: done`);
-  else toast(withLog(`${taskTitle(upid)} finished with warnings`, upid), "warning");
+  if (status === "OK") toast(t`${taskTitle(upid)}: done`);
+  else toast(withLog(t`${taskTitle(upid)} finished with warnings`, upid), "warning");
 }
 
 /** Send a request without a dialog, and wait for the task if it starts one. */
@@ -47,11 +49,11 @@ function Outcome({ status }: { status?: string }) {
     return (
       <Badge tone="info">
         <span class="spinner" />
-        Running
+        {t`Running`}
       </Badge>
     );
-  if (taskFailed(status)) return <Badge tone="error">Failed</Badge>;
-  return status === "OK" ? <Badge tone="ok">OK</Badge> : <Badge tone="warning">Warnings</Badge>;
+  if (taskFailed(status)) return <Badge tone="error">{t`Failed`}</Badge>;
+  return status === "OK" ? <Badge tone="ok">OK</Badge> : <Badge tone="warning">{t`Warnings`}</Badge>;
 }
 
 /** Append the log lines that `lines` does not have yet. */
@@ -88,19 +90,19 @@ export function TaskView({ upid }: { upid: string }) {
           <div class="toolbar">
             <Outcome status={task.exitstatus} />
             <span class="muted grow">
-              {task.phase ? capitalize(task.phase) : `${task.user} on ${task.node}, ${dateTime(task.starttime)}`}
+              {task.phase ? capitalize(task.phase) : t`${task.user} on ${task.node}, ${dateTime(task.starttime)}`}
             </span>
             {!stopped && (
               <Button
-                label="Cancel task"
+                label={t`Cancel task`}
                 danger
                 disabled={task.user !== session.value?.user && needs(`/nodes/${task.node}`, "Sys.Modify")}
                 run={() => send(del(taskPath(upid)))}
               />
             )}
           </div>
-          {task.progress !== undefined && <progress aria-label="Progress" value={task.progress} />}
-          <LogText text={lines.join("\n") || "No output yet."} />
+          {task.progress !== undefined && <progress aria-label={t`Progress`} value={task.progress} />}
+          <LogText text={lines.join("\n") || t`No output yet.`} />
         </>
       )}
     </Loaded>
@@ -112,10 +114,10 @@ export function TaskTable(props: Pick<TableProps<Task>, "title" | "query" | "too
     <Table
       {...props}
       rowKey={(task) => task.upid}
-      empty="No tasks."
+      empty={t`No tasks.`}
       columns={[
         {
-          title: "Task",
+          title: t`Task`,
           value: (task) => taskTitle(task.upid),
           render: ({ upid }) => (
             <button type="button" class="link" onClick={() => showTask(upid)}>
@@ -124,20 +126,20 @@ export function TaskTable(props: Pick<TableProps<Task>, "title" | "query" | "too
           ),
         },
         {
-          title: "Status",
+          title: t`Status`,
           value: "status",
           render: (task) => (
             <>
               <Outcome status={task.status} /> {task.status && taskFailed(task.status) && plainText(task.status)}
-              {task.progress !== undefined && <progress aria-label="Progress" value={task.progress} />}
+              {task.progress !== undefined && <progress aria-label={t`Progress`} value={task.progress} />}
             </>
           ),
         },
-        { title: "Node", value: "node", secondary: true },
-        { title: "User", value: "user", wideOnly: true },
-        { title: "Started", value: (task) => dateTime(task.starttime) },
+        { title: t`Node`, value: "node", secondary: true },
+        { title: t`User`, value: "user", wideOnly: true },
+        { title: t`Started`, value: (task) => dateTime(task.starttime) },
         {
-          title: "Duration",
+          title: t`Duration`,
           render: (task) => duration(task.endtime && task.endtime - task.starttime),
           wideOnly: true,
         },

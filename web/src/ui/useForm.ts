@@ -1,7 +1,9 @@
 /** The state of a form dialog: values, validation, wizard steps and submission. */
+
 import type { ComponentChildren } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { ApiError, type ApiRequest, errorText, reloadDigests, send } from "@/api";
+import { t } from "@/lib/i18n";
 import { formatProperties } from "@/lib/properties";
 import { isUpid } from "@/state/tasks";
 import { changedValues, type Field, isBlank, submittedValues, type Values } from "./fields";
@@ -37,7 +39,7 @@ export interface Form<Response = unknown> {
   onDone?: (response: Response, values: Values) => void;
 }
 
-export const REVIEW_STEP = "Review";
+export const REVIEW_STEP = t`Review`;
 
 function withDefaults(fields: Field[] = [], loaded: Values): Values {
   const values = { ...loaded };
@@ -155,7 +157,7 @@ export function useForm<Response>(form: Form<Response>, loaded: Values, close: (
       close();
     } catch (error) {
       if (isOpen.current) showFailure(error);
-      else toast(`${form.title} failed: ${errorText(error)}`, "error");
+      else toast(t`${form.title} failed: ${errorText(error)}`, "error");
     } finally {
       setBusy(false);
     }

@@ -1,17 +1,19 @@
 /** Checks of form values, and the assignment of the server's errors to fields. */
+
 import { capitalize, splitList } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { cleanValue, type Field, isBlank, type Values } from "./fields";
 
-const REQUIRED = "This field is required.";
+const REQUIRED = t`This field is required.`;
 
 /** Accept only digits with an optional sign and decimal point. A comma may be a decimal or a thousands separator. */
 export function numberError(text: string, { decimal, min, max }: Partial<Field>): string | undefined {
   if (!/^-?\d{1,15}$/.test(text)) {
-    if (!decimal) return "Enter a whole number, without a unit or separators.";
-    if (!/^-?\d{1,15}\.\d{1,9}$/.test(text)) return "Enter a number such as 2 or 1.5, without a unit or commas.";
+    if (!decimal) return t`Enter a whole number, without a unit or separators.`;
+    if (!/^-?\d{1,15}\.\d{1,9}$/.test(text)) return t`Enter a number such as 2 or 1.5, without a unit or commas.`;
   }
-  if (min !== undefined && Number(text) < min) return `The minimum is ${min}.`;
-  if (max !== undefined && Number(text) > max) return `The maximum is ${max}.`;
+  if (min !== undefined && Number(text) < min) return t`The minimum is ${min}.`;
+  if (max !== undefined && Number(text) > max) return t`The maximum is ${max}.`;
 }
 
 /** Check the numbers of a list such as `keep-daily=7,keep-last=1` or `n1:2,n2`. */
@@ -19,7 +21,7 @@ function countsError(text: string, joiner: string): string | undefined {
   const invalid = splitList(text)
     .map((item) => item.split(joiner))
     .find(([, count = "0"]) => !/^\d{1,9}$/.test(count));
-  return invalid && `Enter a whole number of 0 or more for “${invalid[0].replace(/^keep-/, "")}”.`;
+  return invalid && t`Enter a whole number of 0 or more for “${invalid[0].replace(/^keep-/, "")}”.`;
 }
 
 function typeError(field: Field, value: unknown): string | false | undefined {
@@ -27,7 +29,7 @@ function typeError(field: Field, value: unknown): string | false | undefined {
     case "number":
       return numberError(String(value), field);
     case "date":
-      return Number.isNaN(value) && "Complete the date, or clear it.";
+      return Number.isNaN(value) && t`Complete the date, or clear it.`;
     case "retention":
       return countsError(String(value), "=");
     case "priorities":

@@ -1,7 +1,8 @@
 import { Plus } from "lucide-preact";
 import { useState } from "preact/hooks";
 import { type Guest, put, type Result, type Storage, useApi } from "@/api";
-import { capitalize, plural, yesNo } from "@/lib/format";
+import { sentences, yesNo } from "@/lib/format";
+import { msgid, plural, t } from "@/lib/i18n";
 import { canAnywhere, guests, nodes, permissions, session, storages } from "@/state";
 import {
   Badge,
@@ -38,21 +39,25 @@ function suggestedPaths(): string[] {
   return [...new Set(paths)].sort();
 }
 
-const PATH: Field = { name: "path", label: "Path", type: "text", required: true, options: suggestedPaths };
+const PATH: Field = { name: "path", label: t`Path`, type: "text", required: true, options: suggestedPaths };
 const USER: Field = {
   name: "userid",
-  label: "User or API token",
+  label: t`User or API token`,
   required: true,
   options: async () => [...(await SUBJECTS.users()), ...(await SUBJECTS.tokens())],
 };
 
 function LossWarning({ lost, path }: { lost: string[]; path: unknown }) {
-  const named = lost.length > 6 ? `${lost.slice(0, 5).join(", ")} and ${lost.length - 5} more` : lost.join(", ");
+  const named = lost.length > 6 ? t`${lost.slice(0, 5).join(", ")} and ${lost.length - 5} more` : lost.join(", ");
   return (
     <Notice tone="warning">
-      <strong>This reduces your own rights.</strong> The role replaces those that you inherit, so you lose{" "}
-      {plural(lost.length, "privilege")} on {String(path)}: {named}.{" "}
-      {lost.includes("Permissions.Modify") && "You may be unable to remove this permission again."}
+      <strong>{t`This reduces your own rights.`}</strong>{" "}
+      {plural(
+        lost.length,
+        msgid`The role replaces those that you inherit, so you lose # privilege on ${String(path)}: ${named}.`,
+        `The role replaces those that you inherit, so you lose # privileges on ${String(path)}: ${named}.`,
+      )}{" "}
+      {lost.includes("Permissions.Modify") && t`You may be unable to remove this permission again.`}
     </Notice>
   );
 }
@@ -60,38 +65,38 @@ function LossWarning({ lost, path }: { lost: string[]; path: unknown }) {
 async function add(path?: string) {
   const { lostBy } = await loadOwnRights();
   return openForm({
-    title: "Add permission",
-    submitLabel: "Add",
+    title: t`Add permission`,
+    submitLabel: t`Add`,
     initial: { path },
     fields: [
       PATH,
       {
         name: "roles",
-        label: "Role",
+        label: t`Role`,
         required: true,
         default: "PVEAuditor",
         options: listOptions("/access/roles", "roleid"),
       },
       {
         name: "kind",
-        label: "Grant to",
+        label: t`Grant to`,
         required: true,
         default: "users",
-        options: labelled({ users: "User", groups: "Group", tokens: "API token" }),
+        options: labelled({ users: t`User`, groups: t`Group`, tokens: t`API token` }),
         onChange: () => ({ subject: undefined }),
       },
       {
         name: "subject",
-        label: "Name",
+        label: t`Name`,
         required: true,
-        placeholder: "Select…",
+        placeholder: t`Select…`,
         dependsOn: ["kind"],
         options: ({ kind }) => SUBJECTS[String(kind)](),
       },
-      { name: "propagate", label: "Also apply to everything below this path", type: "checkbox", default: 1 },
+      { name: "propagate", label: t`Also apply to everything below this path`, type: "checkbox", default: 1 },
       {
         name: "consent",
-        label: "Reduce my own rights",
+        label: t`Reduce my own rights`,
         type: "checkbox",
         wide: true,
         resetOn: ["path", "roles", "subject"],
@@ -99,7 +104,7 @@ async function add(path?: string) {
         note: (values) => <LossWarning lost={lostBy(values)} path={values.path} />,
       },
     ],
-    blocked: (values) => lostBy(values).length > 0 && !values.consent && "Confirm that you reduce your own rights.",
+    blocked: (values) => lostBy(values).length > 0 && !values.consent && t`Confirm that you reduce your own rights.`,
     request: ({ kind, subject, consent: _consent, ...values }) =>
       put("/access/acl", { ...values, [String(kind)]: subject }),
   });
@@ -107,10 +112,10 @@ async function add(path?: string) {
 
 async function remove({ path, ugid, roleid, type }: Grant) {
   const isOwn = (await loadOwnRights()).isOwn({ type, ugid }) && roleid !== "NoAccess";
-  const warning = " This permission applies to you. You may lose the right to add it again.";
+  const warning = t`This permission applies to you. You may lose the right to add it again.`;
   return confirmAction(
-    "Remove permission",
-    `${ugid} loses the role ${roleid} on ${path}.${isOwn ? warning : ""}`,
+    t`Remove permission`,
+    sentences(t`${ugid} loses the role ${roleid} on ${path}.`, isOwn && warning),
     put("/access/acl", { path, roles: roleid, [`${type}s`]: ugid, delete: 1 }),
   );
 }
@@ -119,7 +124,7 @@ function Explanation({ path = "/" }: { path?: string }) {
   const [values, setValues] = useState<Values>({ path, userid: session.value?.user });
   const query = useApi<Result<"/access/explain">>("/access/explain", { ...values, path: values.path || "/" });
   return (
-    <Card title="What may a user do, and why?">
+    <Card title={t`What may a user do, and why?`}>
       <div class="fields">
         {[USER, PATH].map((field) => (
           <FormField
@@ -139,9 +144,9 @@ function Explanation({ path = "/" }: { path?: string }) {
                 <li key={step}>{step}</li>
               ))}
             </ol>
-            <h3>Resulting privileges</h3>
+            <h3>{t`Resulting privileges`}</h3>
             <div class="toolbar">
-              {privileges.length ? privileges.map((name) => <Badge key={name}>{name}</Badge>) : "None"}
+              {privileges.length ? privileges.map((name) => <Badge key={name}>{name}</Badge>) : t`None`}
             </div>
           </>
         )}
@@ -156,22 +161,26 @@ export default function Permissions({ guest, storage, pool }: { guest?: Guest; s
   const { data, error } = useApi<Grant[]>("/access/acl");
   const disabled =
     !canAnywhere("Permissions.Modify", "VM.Allocate", "Datastore.Allocate", "Pool.Allocate") &&
-    "Requires Permissions.Modify";
+    t`Requires Permissions.Modify`;
   return (
     <>
       <Table
-        title="Permissions"
+        title={t`Permissions`}
         rowKey={({ path, type, ugid, roleid }) => `${path} ${type} ${ugid} ${roleid}`}
         query={{ data: data?.filter((grant) => !path || grant.path === path), error }}
-        empty={`No role is granted directly on ${path ?? "any path"}.`}
-        toolbar={<Button label="Add permission" icon={Plus} primary disabled={disabled} run={() => add(path)} />}
-        actions={(grant) => [{ label: "Remove", disabled, run: () => remove(grant) }]}
+        empty={path ? t`No role is granted directly on ${path}.` : t`No role is granted directly on any path.`}
+        toolbar={<Button label={t`Add permission`} icon={Plus} primary disabled={disabled} run={() => add(path)} />}
+        actions={(grant) => [{ label: t`Remove`, disabled, run: () => remove(grant) }]}
         columns={[
-          { title: "Path", value: "path" },
-          { title: "Granted to", value: "ugid" },
-          { title: "Type", value: ({ type }) => capitalize(type), secondary: true },
-          { title: "Role", value: "roleid" },
-          { title: "Propagates", value: ({ propagate }) => yesNo(propagate), secondary: true },
+          { title: t`Path`, value: "path" },
+          { title: t`Granted to`, value: "ugid" },
+          {
+            title: t`Type`,
+            value: ({ type }) => ({ user: t`User`, group: t`Group`, token: t`Token` })[type],
+            secondary: true,
+          },
+          { title: t`Role`, value: "roleid" },
+          { title: t`Propagates`, value: ({ propagate }) => yesNo(propagate), secondary: true },
         ]}
       />
       <Explanation path={path} />

@@ -1,6 +1,7 @@
 import { Pencil } from "lucide-preact";
 import { put, type Row, useApi } from "@/api";
 import { bytes } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { needs } from "@/state";
 import { Button, Card, Loaded, Notice, openForm, Stat, updateParams } from "@/ui";
 
@@ -9,12 +10,12 @@ type Quota = Row<"/cluster/quotas">;
 const MIB = 2 ** 20;
 const sizeSetting = (size: number) => (size % (1024 * MIB) ? `${size / MIB}M` : `${size / (1024 * MIB)}G`);
 const COUNT = { format: String, setting: String, hint: undefined };
-const SIZE = { format: bytes, setting: sizeSetting, hint: "A size with M, G or T, such as 64G." };
+const SIZE = { format: bytes, setting: sizeSetting, hint: t`A size with M, G or T, such as 64G.` };
 const RESOURCES = [
-  { name: "guests", label: "Guests", ...COUNT },
-  { name: "vcpus", label: "vCPUs", ...COUNT },
-  { name: "memory", label: "Memory", ...SIZE },
-  { name: "disk", label: "Disk space", ...SIZE },
+  { name: "guests", label: t`Guests`, ...COUNT },
+  { name: "vcpus", label: t`vCPUs`, ...COUNT },
+  { name: "memory", label: t`Memory`, ...SIZE },
+  { name: "disk", label: t`Disk space`, ...SIZE },
 ] as const;
 
 function editQuota({ poolid, limits }: Quota) {
@@ -22,10 +23,10 @@ function editQuota({ poolid, limits }: Quota) {
     RESOURCES.map(({ name, setting }) => [name, limits[name] === undefined ? undefined : setting(limits[name])]),
   );
   return openForm({
-    title: `Quota of ${poolid}`,
-    intro: "A limit below the current usage stops further growth. It does not stop any guest.",
+    title: t`Quota of ${poolid}`,
+    intro: t`A limit below the current usage stops further growth. It does not stop any guest.`,
     initial,
-    fields: RESOURCES.map(({ name, label, hint }) => ({ name, label, hint, placeholder: "Unlimited" })),
+    fields: RESOURCES.map(({ name, label, hint }) => ({ name, label, hint, placeholder: t`Unlimited` })),
     request: (values) => put("/cluster/quotas", { poolid, ...updateParams(values, initial) }),
   });
 }
@@ -35,9 +36,9 @@ function Usage({ quota }: { quota: Quota }) {
     <div class="stats">
       {RESOURCES.map(({ name, label, format }) => {
         const [used, limit] = [quota.used[name], quota.limits[name]];
-        if (limit === undefined) return <Stat key={name} label={label} value={format(used)} detail="Unlimited" />;
-        const rest = used > limit ? `${format(used - limit)} over the quota` : `${format(limit - used)} free`;
-        const value = `${format(used)} of ${format(limit)}`;
+        if (limit === undefined) return <Stat key={name} label={label} value={format(used)} detail={t`Unlimited`} />;
+        const rest = used > limit ? t`${format(used - limit)} over the quota` : t`${format(limit - used)} free`;
+        const value = t`${format(used)} of ${format(limit)}`;
         return <Stat key={name} label={label} value={value} fraction={limit ? used / limit : 1} detail={rest} />;
       })}
     </div>
@@ -59,17 +60,14 @@ export default function PoolQuota({ pool: poolid }: { pool: string }) {
             ))}
             <Usage quota={quota} />
             <Card
-              title="Quota"
-              toolbar={<Button label="Edit quota" icon={Pencil} disabled={disabled} run={() => editQuota(quota)} />}
+              title={t`Quota`}
+              toolbar={<Button label={t`Edit quota`} icon={Pencil} disabled={disabled} run={() => editQuota(quota)} />}
             >
-              <span class="muted">
-                Usage is what the guests of this pool and its nested pools are assigned, whether or not they are
-                running. It includes pending changes, unused disks and saved RAM.
-              </span>
+              <span class="muted">{t`Usage is what the guests of this pool and its nested pools are assigned, whether or not they are running. It includes pending changes, unused disks and saved RAM.`}</span>
             </Card>
           </>
         ) : (
-          <Notice tone="warning">Viewing the usage requires Pool.Audit or VM.Allocate on this pool.</Notice>
+          <Notice tone="warning">{t`Viewing the usage requires Pool.Audit or VM.Allocate on this pool.`}</Notice>
         )
       }
     </Loaded>

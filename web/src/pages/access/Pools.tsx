@@ -1,29 +1,30 @@
 import type { Row } from "@/api";
+import { c, t } from "@/lib/i18n";
 import { link, needs } from "@/state";
 import { CrudTable, overwriteParams } from "@/ui";
 
 export default function Pools() {
   return (
     <CrudTable<Row<"/pools">>
-      title="Pools"
-      noun="pool"
+      title={t`Pools`}
+      noun={c("item").t`pool`}
       path="/pools"
       idKey="poolid"
       disabled={needs("/pool", "Pool.Allocate")}
       toUpdate={overwriteParams}
       fields={[
-        { name: "poolid", label: "Name", required: true },
-        { name: "comment", label: "Comment" },
+        { name: "poolid", label: t`Name`, required: true },
+        { name: "comment", label: t`Comment` },
       ]}
       referredAs="pool"
-      removal={({ poolid }) => `The permissions granted on ${poolid} are removed. The pool must be empty.`}
+      removal={({ poolid }) => t`The permissions granted on ${poolid} are removed. The pool must be empty.`}
       columns={[
         {
-          title: "Pool",
+          title: t`Pool`,
           value: "poolid",
           render: ({ poolid }) => <a href={link("pool", poolid, "members")}>{poolid}</a>,
         },
-        { title: "Comment", value: "comment", wrap: true },
+        { title: t`Comment`, value: "comment", wrap: true },
       ]}
     />
   );

@@ -1,6 +1,8 @@
 /** The jobs that sync LDAP and Active Directory realms on a schedule. */
+
 import { get, post, type Row, url } from "@/api";
 import { dateTime, splitList } from "@/lib/format";
+import { c, t } from "@/lib/i18n";
 import { needs } from "@/state";
 import { CrudTable, type Field, labelled, runRequest, updateParams, type Values } from "@/ui";
 import { LastResult } from "../backup/results";
@@ -9,9 +11,9 @@ type Job = Row<"/cluster/jobs/realm-sync">;
 
 const PATH = "/cluster/jobs/realm-sync";
 const VANISHED = "remove-vanished";
-const DEFAULT = "The realm's default";
-export const SCOPES = { both: "Users and groups", users: "Users", groups: "Groups" };
-export const REMOVALS = { entry: "Users and groups", acl: "Their permissions", properties: "User properties" };
+const DEFAULT = t`The realm's default`;
+export const SCOPES = { both: t`Users and groups`, users: t`Users`, groups: t`Groups` };
+export const REMOVALS = { entry: t`Users and groups`, acl: t`Their permissions`, properties: t`User properties` };
 
 export const needsToSync = (realm?: string) =>
   needs("/access/groups", "User.Modify") ?? (realm && needs(`/access/realm/${realm}`, "Realm.AllocateUser"));
@@ -28,28 +30,28 @@ function withoutConflict(values: Values) {
 }
 
 const fields = (job?: Job): Field[] => [
-  { name: "id", label: "Name", required: true },
-  { name: "realm", label: "Realm", required: true, createOnly: true, options: job ? undefined : directories },
-  { name: "schedule", label: "Schedule", type: "schedule", required: true, default: "03:00" },
-  { name: "scope", label: "Scope", options: labelled(SCOPES), placeholder: DEFAULT },
+  { name: "id", label: t`Name`, required: true },
+  { name: "realm", label: t`Realm`, required: true, createOnly: true, options: job ? undefined : directories },
+  { name: "schedule", label: t`Schedule`, type: "schedule", required: true, default: "03:00" },
+  { name: "scope", label: t`Scope`, options: labelled(SCOPES), placeholder: DEFAULT },
   {
     name: "enable-new",
-    label: "Enable new users",
-    options: labelled({ 1: "Yes", 0: "No" }),
+    label: t`Enable new users`,
+    options: labelled({ 1: t`Yes`, 0: t`No` }),
     placeholder: DEFAULT,
   },
   {
     name: VANISHED,
-    label: "Delete what is no longer in the directory",
+    label: t`Delete what is no longer in the directory`,
     type: "multiselect",
     separator: ";",
-    options: labelled({ none: "Nothing", ...REMOVALS }),
+    options: labelled({ none: t`Nothing`, ...REMOVALS }),
     default: job ? undefined : "none",
-    hint: "If no box is ticked, the realm's default applies.",
+    hint: t`If no box is ticked, the realm's default applies.`,
     onChange: withoutConflict,
   },
-  { name: "comment", label: "Comment" },
-  { name: "enabled", label: "Enabled", type: "checkbox", implied: 1 },
+  { name: "comment", label: t`Comment` },
+  { name: "enabled", label: t`Enabled`, type: "checkbox", implied: 1 },
 ];
 
 // The server refuses an update without any option.
@@ -61,8 +63,8 @@ const toUpdate = (values: Values, initial: Values) => ({
 export function RealmSyncJobs() {
   return (
     <CrudTable<Job>
-      title="Sync jobs"
-      noun="sync job"
+      title={t`Sync jobs`}
+      noun={c("item").t`sync job`}
       path={PATH}
       idKey="id"
       createAtItem
@@ -71,25 +73,25 @@ export function RealmSyncJobs() {
       cannotRemove={() => needs("/", "Sys.Modify")}
       fields={fields}
       toUpdate={toUpdate}
-      removal={({ id }) => `${id} no longer runs. Users and groups are kept.`}
+      removal={({ id }) => t`${id} no longer runs. Users and groups are kept.`}
       actions={({ id, realm, problem }) => [
         {
-          label: "Run now",
+          label: t`Run now`,
           disabled: needsToSync(realm) || problem,
           run: () => runRequest(post(PATH + url`/${id}/run`)),
         },
       ]}
       columns={[
-        { title: "Name", value: "id" },
-        { title: "Realm", value: "realm" },
-        { title: "Schedule", value: "schedule", secondary: true },
-        { title: "Last result", value: "last-status", wrap: true, render: (row) => <LastResult row={row} /> },
+        { title: t`Name`, value: "id" },
+        { title: t`Realm`, value: "realm" },
+        { title: t`Schedule`, value: "schedule", secondary: true },
+        { title: t`Last result`, value: "last-status", wrap: true, render: (row) => <LastResult row={row} /> },
         {
-          title: "Next run",
+          title: t`Next run`,
           wrap: true,
           secondary: true,
           value: (job) =>
-            job.problem ?? (job["next-run"] ? dateTime(job["next-run"]) : job.enabled ? "Never" : "Disabled"),
+            job.problem ?? (job["next-run"] ? dateTime(job["next-run"]) : job.enabled ? t`Never` : t`Disabled`),
         },
       ]}
     />

@@ -2,6 +2,7 @@ import { Plus } from "lucide-preact";
 import { encode as encodeQr } from "uqr";
 import { del, post, put, type Result, send, url, useApi } from "@/api";
 import { dateTime } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { session } from "@/state";
 import { Button, Card, Copyable, type Field, Menu, Notice, openForm, showDialog, Table } from "@/ui";
 
@@ -9,30 +10,30 @@ type Added = Result<"/access/tfa/{userid}", "post">;
 
 const OWN_PASSWORD: Field = {
   name: "password",
-  label: "Your current password",
+  label: t`Your current password`,
   type: "password",
-  hint: "Not needed within ten minutes of logging in.",
+  hint: t`Not needed within ten minutes of logging in.`,
 };
-const DESCRIPTION: Field = { name: "description", label: "Description" };
+const DESCRIPTION: Field = { name: "description", label: t`Description` };
 const KINDS: Record<string, string> = {
-  totp: "Authenticator app",
-  webauthn: "Security key",
-  recovery: "Recovery codes",
+  totp: t`Authenticator app`,
+  webauthn: t`Security key`,
+  recovery: t`Recovery codes`,
 };
 const BASE32 = "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
 
 export function changePassword(userid: string) {
   return openForm({
-    title: `Change the password of ${userid}`,
+    title: t`Change the password of ${userid}`,
     fields: [
       { ...OWN_PASSWORD, name: "confirmation-password", wide: true },
-      { name: "password", label: "New password", type: "password", required: true },
+      { name: "password", label: t`New password`, type: "password", required: true },
       {
         name: "repeat",
-        label: "Repeat new password",
+        label: t`Repeat new password`,
         type: "password",
         required: true,
-        validate: (value, values) => value !== values.password && "The passwords differ.",
+        validate: (value, values) => value !== values.password && t`The passwords differ.`,
       },
     ],
     request: ({ repeat: _repeat, ...values }) => put("/access/password", { userid, ...values }),
@@ -43,7 +44,7 @@ function QrCode({ text }: { text: string }) {
   const { data, size } = encodeQr(text, { border: 4 });
   const squares = data.flatMap((row, y) => row.map((dark, x) => (dark ? `M${x} ${y}h1v1h-1z` : "")));
   return (
-    <svg class="qr-code" viewBox={`0 0 ${size} ${size}`} role="img" aria-label="QR code">
+    <svg class="qr-code" viewBox={`0 0 ${size} ${size}`} role="img" aria-label={t`QR code`}>
       <path d={squares.join("")} />
     </svg>
   );
@@ -53,17 +54,17 @@ function addTotp(path: string, userid: string) {
   const secret = Array.from(crypto.getRandomValues(new Uint8Array(32)), (byte) => BASE32[byte % 32]).join("");
   const totp = url`otpauth://totp/Kvorum:${userid}?secret=${secret}&issuer=Kvorum`;
   return openForm({
-    title: "Add authenticator app",
-    submitLabel: "Add",
+    title: t`Add authenticator app`,
+    submitLabel: t`Add`,
     intro: (
       <div class="stack">
-        Scan the QR code with the app, or enter the key.
+        {t`Scan the QR code with the app, or enter the key.`}
         <QrCode text={totp} />
         <Copyable text={secret} />
       </div>
     ),
     fields: [
-      { name: "value", label: "Code from the app", required: true, errorKey: "code" },
+      { name: "value", label: t`Code from the app`, required: true, errorKey: "code" },
       OWN_PASSWORD,
       DESCRIPTION,
     ],
@@ -73,8 +74,8 @@ function addTotp(path: string, userid: string) {
 
 function addSecurityKey(path: string) {
   return openForm({
-    title: "Add security key",
-    submitLabel: "Add",
+    title: t`Add security key`,
+    submitLabel: t`Add`,
     fields: [DESCRIPTION, OWN_PASSWORD],
     async submit(values) {
       const { startRegistration } = await import("@simplewebauthn/browser");
@@ -87,15 +88,15 @@ function addSecurityKey(path: string) {
 
 function addRecoveryCodes(path: string) {
   return openForm<Added>({
-    title: "Create recovery codes",
-    submitLabel: "Create",
+    title: t`Create recovery codes`,
+    submitLabel: t`Create`,
     fields: [OWN_PASSWORD],
     request: (values) => post(path, { type: "recovery", ...values }),
     onDone: ({ recovery = [] }) =>
       showDialog(
-        "Recovery codes",
+        t`Recovery codes`,
         <>
-          <Notice tone="warning">Store these codes now. They are not shown again, and each works once.</Notice>
+          <Notice tone="warning">{t`Store these codes now. They are not shown again, and each works once.`}</Notice>
           <Copyable text={recovery.join("\n")} />
         </>,
       ),
@@ -106,22 +107,22 @@ export function SecondFactors({ userid }: { userid: string }) {
   const path = url`/access/tfa/${userid}`;
   const remove = (id: string) =>
     openForm({
-      title: "Remove second factor",
-      submitLabel: "Remove",
+      title: t`Remove second factor`,
+      submitLabel: t`Remove`,
       danger: true,
-      intro: `${userid} can no longer log in with this factor.`,
+      intro: t`${userid} can no longer log in with this factor.`,
       fields: [OWN_PASSWORD],
       request: (values) => del(path + url`/${id}`, values),
     });
   return (
     <Table
-      title="Second factors"
+      title={t`Second factors`}
       rowKey={({ id }) => id}
       query={useApi<Result<"/access/tfa/{userid}">>(path)}
-      empty="No second factor is set up."
+      empty={t`No second factor is set up.`}
       toolbar={
         <Menu
-          label="Add"
+          label={t`Add`}
           icon={Plus}
           primary
           actions={[
@@ -131,11 +132,11 @@ export function SecondFactors({ userid }: { userid: string }) {
           ]}
         />
       }
-      actions={({ id }) => [{ label: "Remove", danger: true, run: () => remove(id) }]}
+      actions={({ id }) => [{ label: t`Remove`, danger: true, run: () => remove(id) }]}
       columns={[
-        { title: "Type", value: ({ type }) => KINDS[type] ?? type },
-        { title: "Description", value: "description" },
-        { title: "Added", value: ({ created }) => dateTime(created), secondary: true },
+        { title: t`Type`, value: ({ type }) => KINDS[type] ?? type },
+        { title: t`Description`, value: "description" },
+        { title: t`Added`, value: ({ created }) => dateTime(created), secondary: true },
       ]}
     />
   );
@@ -146,10 +147,13 @@ export default function Security() {
   const isLocal = userid.endsWith("@pve");
   return (
     <>
-      <Card title="Password" toolbar={isLocal && <Button label="Change password" run={() => changePassword(userid)} />}>
+      <Card
+        title={t`Password`}
+        toolbar={isLocal && <Button label={t`Change password`} run={() => changePassword(userid)} />}
+      >
         {isLocal
-          ? "Your password is stored in the cluster and works on every node."
-          : "Your realm manages your password."}
+          ? t`Your password is stored in the cluster and works on every node.`
+          : t`Your realm manages your password.`}
       </Card>
       <SecondFactors userid={userid} />
     </>

@@ -1,6 +1,7 @@
 import { Plus } from "lucide-preact";
 import { del, get, post, put, type Result, url, useQuery } from "@/api";
 import { dateTime, yesNo } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { canAnywhere, route, session } from "@/state";
 import {
   type Action,
@@ -20,14 +21,14 @@ import {
 type Token = Awaited<ReturnType<typeof loadTokens>>[number];
 
 const FIELDS: Field[] = [
-  { name: "comment", label: "Comment" },
-  { name: "expire", label: "Expires", type: "date" },
+  { name: "comment", label: t`Comment` },
+  { name: "expire", label: t`Expires`, type: "date" },
   {
     name: "privsep",
-    label: "Separate privileges",
+    label: t`Separate privileges`,
     type: "checkbox",
     default: 1,
-    hint: "The token then needs its own permissions. Otherwise it has all of the user's.",
+    hint: t`The token then needs its own permissions. Otherwise it has all of the user's.`,
   },
 ];
 
@@ -42,12 +43,12 @@ export async function loadTokens() {
 
 function showSecret(token: Result<"/access/users/{userid}/token/{tokenid}", "post">) {
   showDialog(
-    "API token",
+    t`API token`,
     <>
-      <Notice tone="warning">Store the secret now. It is not shown again.</Notice>
-      <h3>Token ID</h3>
+      <Notice tone="warning">{t`Store the secret now. It is not shown again.`}</Notice>
+      <h3>{t`Token ID`}</h3>
       <Copyable text={token["full-tokenid"]} />
-      <h3>Secret</h3>
+      <h3>{t`Secret`}</h3>
       <Copyable text={token.value} />
     </>,
   );
@@ -55,13 +56,13 @@ function showSecret(token: Result<"/access/users/{userid}/token/{tokenid}", "pos
 
 function add() {
   return openForm({
-    title: "Add API token",
-    submitLabel: "Add",
+    title: t`Add API token`,
+    submitLabel: t`Add`,
     fields: [
-      { name: "tokenid", label: "Name", required: true },
+      { name: "tokenid", label: t`Name`, required: true },
       {
         name: "userid",
-        label: "User",
+        label: t`User`,
         required: true,
         default: session.value?.user,
         options: listOptions("/access/users", "userid"),
@@ -74,40 +75,40 @@ function add() {
 }
 
 function actions(token: Token): Action[] {
-  const disabled = token.userid !== session.value?.user && !canAnywhere("User.Modify") && "Requires User.Modify";
+  const disabled = token.userid !== session.value?.user && !canAnywhere("User.Modify") && t`Requires User.Modify`;
   return [
     {
-      label: "Edit",
+      label: t`Edit`,
       disabled,
       run: () =>
         openForm({
-          title: `Edit ${token.id}`,
+          title: t`Edit ${token.id}`,
           fields: FIELDS,
           initial: token,
           request: (values, initial) => put(tokenPath(token), overwriteParams(values, initial)),
         }),
     },
     {
-      label: "Renew secret",
+      label: t`Renew secret`,
       disabled,
       run: () =>
         openForm({
-          title: `Renew ${token.id}`,
-          submitLabel: "Renew",
+          title: t`Renew ${token.id}`,
+          submitLabel: t`Renew`,
           danger: true,
-          intro: "The current secret stops working immediately. The token keeps its permissions.",
+          intro: t`The current secret stops working immediately. The token keeps its permissions.`,
           request: () => put(tokenPath(token), { regenerate: 1 }),
           onDone: showSecret,
         }),
     },
     {
-      label: "Remove",
+      label: t`Remove`,
       disabled,
       danger: true,
       run: () =>
         confirmAction(
-          `Remove ${token.id}`,
-          "Programs that use this token lose access immediately.",
+          t`Remove ${token.id}`,
+          t`Programs that use this token lose access immediately.`,
           del(tokenPath(token)),
         ),
     },
@@ -119,17 +120,17 @@ export default function Tokens() {
   const shown = data?.filter((token) => route.value[0] !== "account" || token.userid === session.value?.user);
   return (
     <Table
-      title="API tokens"
+      title={t`API tokens`}
       query={{ data: shown, error }}
       rowKey={({ id }) => id}
       actions={actions}
-      empty="No API tokens."
-      toolbar={<Button label="Add token" icon={Plus} primary run={add} />}
+      empty={t`No API tokens.`}
+      toolbar={<Button label={t`Add token`} icon={Plus} primary run={add} />}
       columns={[
-        { title: "Token", value: "id", wrap: true },
-        { title: "Separate privileges", value: ({ privsep }) => yesNo(privsep), secondary: true },
-        { title: "Expires", value: ({ expire }) => (expire ? dateTime(expire) : "Never"), secondary: true },
-        { title: "Comment", value: "comment", secondary: true, wrap: true },
+        { title: t`Token`, value: "id", wrap: true },
+        { title: t`Separate privileges`, value: ({ privsep }) => yesNo(privsep), secondary: true },
+        { title: t`Expires`, value: ({ expire }) => (expire ? dateTime(expire) : t`Never`), secondary: true },
+        { title: t`Comment`, value: "comment", secondary: true, wrap: true },
       ]}
     />
   );

@@ -1,5 +1,6 @@
 import { get, type Result, type Row, url } from "@/api";
 import { dateTime, splitList } from "@/lib/format";
+import { c, t } from "@/lib/i18n";
 import { canAnywhere } from "@/state";
 import { CrudTable, type Field, listOptions, overwriteParams, Status, showDialog, type Values } from "@/ui";
 import { changePassword, SecondFactors } from "./Security";
@@ -8,26 +9,26 @@ type User = Row<"/access/users">;
 
 const hasPassword = ({ realm }: Values) => realm === "pve";
 const IDENTITY: Field[] = [
-  { name: "name", label: "User name", required: true, errorKey: "userid" },
-  { name: "realm", label: "Realm", required: true, default: "pve", options: listOptions("/access/domains", "realm") },
-  { name: "password", label: "Password", type: "password", when: hasPassword },
+  { name: "name", label: t`User name`, required: true, errorKey: "userid" },
+  { name: "realm", label: t`Realm`, required: true, default: "pve", options: listOptions("/access/domains", "realm") },
+  { name: "password", label: t`Password`, type: "password", when: hasPassword },
   {
     name: "repeat",
-    label: "Repeat password",
+    label: t`Repeat password`,
     type: "password",
     when: (values) => hasPassword(values) && values.password,
     required: true,
-    validate: (value, { password }) => value !== password && "The passwords differ.",
+    validate: (value, { password }) => value !== password && t`The passwords differ.`,
   },
 ];
 const DETAILS: Field[] = [
-  { name: "firstname", label: "First name" },
-  { name: "lastname", label: "Last name" },
-  { name: "email", label: "Email" },
-  { name: "expire", label: "Expires", type: "date" },
-  { name: "groups", label: "Groups", type: "multiselect", options: listOptions("/access/groups", "groupid") },
-  { name: "comment", label: "Comment", wide: true },
-  { name: "enable", label: "Enabled", type: "checkbox", default: 1 },
+  { name: "firstname", label: t`First name` },
+  { name: "lastname", label: t`Last name` },
+  { name: "email", label: t`Email` },
+  { name: "expire", label: t`Expires`, type: "date" },
+  { name: "groups", label: t`Groups`, type: "multiselect", options: listOptions("/access/groups", "groupid") },
+  { name: "comment", label: t`Comment`, wide: true },
+  { name: "enable", label: t`Enabled`, type: "checkbox", default: 1 },
 ];
 
 async function load({ userid }: User) {
@@ -36,11 +37,11 @@ async function load({ userid }: User) {
 }
 
 export default function Users() {
-  const disabled = canAnywhere("User.Modify") ? undefined : "Requires User.Modify";
+  const disabled = canAnywhere("User.Modify") ? undefined : t`Requires User.Modify`;
   return (
     <CrudTable<User>
-      title="Users"
-      noun="user"
+      title={t`Users`}
+      noun={c("item").t`user`}
       path="/access/users"
       params={{ full: 1 }}
       idKey="userid"
@@ -50,26 +51,30 @@ export default function Users() {
       toCreate={({ name = "", realm, repeat: _repeat, ...values }) => ({ userid: `${name}@${realm}`, ...values })}
       toUpdate={overwriteParams}
       referredAs="user"
-      removal={({ userid }) => `The password, second factors, API tokens and permissions of ${userid} are deleted.`}
+      removal={({ userid }) => t`The password, second factors, API tokens and permissions of ${userid} are deleted.`}
       actions={(user) => [
         {
-          label: "Change password",
-          disabled: disabled || (user["realm-type"] !== "pve" && "The realm manages this password"),
+          label: t`Change password`,
+          disabled: disabled || (user["realm-type"] !== "pve" && t`The realm manages this password`),
           run: () => changePassword(user.userid),
         },
         {
-          label: "Second factors",
+          label: t`Second factors`,
           disabled,
           run: () => showDialog(user.userid, <SecondFactors userid={user.userid} />, true),
         },
       ]}
       columns={[
-        { title: "User", value: "userid" },
-        { title: "Status", value: "enable", render: (user) => <Status value={user.enable ? "enabled" : "disabled"} /> },
-        { title: "Name", value: (user) => [user.firstname, user.lastname].join(" ").trim(), secondary: true },
-        { title: "Groups", value: (user) => splitList(user.groups).join(", "), secondary: true },
-        { title: "Expires", value: (user) => (user.expire ? dateTime(user.expire) : "Never"), secondary: true },
-        { title: "Comment", value: "comment", secondary: true, wrap: true },
+        { title: t`User`, value: "userid" },
+        {
+          title: t`Status`,
+          value: "enable",
+          render: (user) => <Status value={user.enable ? "enabled" : "disabled"} />,
+        },
+        { title: t`Name`, value: (user) => [user.firstname, user.lastname].join(" ").trim(), secondary: true },
+        { title: t`Groups`, value: (user) => splitList(user.groups).join(", "), secondary: true },
+        { title: t`Expires`, value: (user) => (user.expire ? dateTime(user.expire) : t`Never`), secondary: true },
+        { title: t`Comment`, value: "comment", secondary: true, wrap: true },
       ]}
     />
   );

@@ -10,28 +10,29 @@ import {
   UserRound,
   Users,
 } from "lucide-preact";
+import { t } from "@/lib/i18n";
 import type { Pages } from "@/pages/registry";
 import { canAnywhere } from "@/state";
 
 const forUsersWith = (...privileges: string[]) => ({
-  group: "Access",
+  group: t`Access`,
   visible: () => canAnywhere("Sys.Audit", ...privileges),
 });
 const permissions = {
   id: "permissions",
-  title: "Permissions",
+  title: t`Permissions`,
   icon: LockKeyhole,
   order: 90,
   load: () => import("./Permissions"),
 };
-const tokens = { id: "tokens", title: "API tokens", icon: KeyRound, order: 73, load: () => import("./Tokens") };
+const tokens = { id: "tokens", title: t`API tokens`, icon: KeyRound, order: 73, load: () => import("./Tokens") };
 
 export const pages: Pages = {
   datacenter: [
     { ...permissions, order: 70, ...forUsersWith("Permissions.Modify") },
     {
       id: "users",
-      title: "Users",
+      title: t`Users`,
       icon: UserRound,
       order: 71,
       ...forUsersWith("User.Modify"),
@@ -39,7 +40,7 @@ export const pages: Pages = {
     },
     {
       id: "groups",
-      title: "Groups",
+      title: t`Groups`,
       icon: Users,
       order: 72,
       ...forUsersWith("Group.Allocate"),
@@ -48,7 +49,7 @@ export const pages: Pages = {
     { ...tokens, ...forUsersWith("User.Modify") },
     {
       id: "roles",
-      title: "Roles",
+      title: t`Roles`,
       icon: UserCog,
       order: 74,
       ...forUsersWith("Permissions.Modify"),
@@ -56,7 +57,7 @@ export const pages: Pages = {
     },
     {
       id: "pools",
-      title: "Pools",
+      title: t`Pools`,
       icon: Folder,
       order: 75,
       ...forUsersWith("Pool.Audit"),
@@ -64,7 +65,7 @@ export const pages: Pages = {
     },
     {
       id: "realms",
-      title: "Realms",
+      title: t`Realms`,
       icon: BookUser,
       order: 76,
       ...forUsersWith("Realm.Allocate"),
@@ -72,15 +73,15 @@ export const pages: Pages = {
     },
   ],
   account: [
-    { id: "security", title: "Login security", icon: ShieldCheck, order: 10, load: () => import("./Security") },
+    { id: "security", title: t`Login security`, icon: ShieldCheck, order: 10, load: () => import("./Security") },
     tokens,
-    { id: "sessions", title: "Sessions", icon: MonitorSmartphone, order: 80, load: () => import("./Sessions") },
+    { id: "sessions", title: t`Sessions`, icon: MonitorSmartphone, order: 80, load: () => import("./Sessions") },
   ],
   guest: [permissions],
   storage: [permissions],
   pool: [
-    { id: "members", title: "Members", icon: Folder, order: 20, load: () => import("./PoolMembers") },
-    { id: "quota", title: "Quota", icon: Gauge, order: 25, load: () => import("./PoolQuota") },
+    { id: "members", title: t`Members`, icon: Folder, order: 20, load: () => import("./PoolMembers") },
+    { id: "quota", title: t`Quota`, icon: Gauge, order: 25, load: () => import("./PoolQuota") },
     permissions,
   ],
 };

@@ -1,6 +1,8 @@
 import type { ComponentChildren } from "preact";
 import { del, get, type Params, post, put, type Row, type Storage, url, useApi } from "@/api";
-import { bytes, capitalize, dateTime } from "@/lib/format";
+import { bytes, dateTime } from "@/lib/format";
+import { t } from "@/lib/i18n";
+import { stateLabel } from "@/lib/states";
 import { downloadVolume } from "@/pages/storage/download";
 import { needs, needsRoot, nodeOffline, nodes, storagePath } from "@/state";
 import {
@@ -29,75 +31,75 @@ const isVm = ({ format }: Backup) => format.includes("vm");
 
 function guestOf({ vmid, volid, "deleted-guest": deleted }: Backup) {
   if (!deleted) return vmid ?? volid.split("/").at(-1);
-  return `${vmid} ${deleted.name} (deleted${deleted.pool ? ` from pool ${deleted.pool}` : ""})`;
+  return `${vmid} ${deleted.name} (${deleted.pool ? t`deleted from pool ${deleted.pool}` : t`deleted`})`;
 }
 
 function actions(backup: Backup, vmid?: number): Action[] {
   const storage = backup.source;
   const [path, volume] = [storagePath(storage), backup.volid];
   const [item, vzdump] = [path + url`/content/${volume}`, url`/nodes/${storage.node}/vzdump`];
-  const disabled = volume.includes("/vzdump-config-") && "Only for backups of guests.";
+  const disabled = volume.includes("/vzdump-config-") && t`Only for backups of guests.`;
   return [
     disabled
-      ? { label: "Restore", disabled: needsRoot(), run: () => restoreConfig(storage, volume) }
-      : { label: "Restore", run: () => restore(storage, backup, vmid) },
+      ? { label: t`Restore`, disabled: needsRoot(), run: () => restoreConfig(storage, volume) }
+      : { label: t`Restore`, run: () => restore(storage, backup, vmid) },
     {
-      label: "Show config",
+      label: t`Show config`,
       disabled,
       run: async () =>
-        showDialog("Config", <pre class="log">{await get<string>(`${vzdump}/extractconfig`, { volume })}</pre>, true),
+        showDialog(t`Config`, <pre class="log">{await get<string>(`${vzdump}/extractconfig`, { volume })}</pre>, true),
     },
     {
-      label: "Browse files",
-      run: () => showDialog("Files", <Files path={path} volume={volume} isVm={isVm(backup)} />, true),
+      label: t`Browse files`,
+      run: () => showDialog(t`Files`, <Files path={path} volume={volume} isVm={isVm(backup)} />, true),
     },
     {
-      label: "Restore one disk",
-      disabled: disabled || (!isVm(backup) && "Only for VMs."),
+      label: t`Restore one disk`,
+      disabled: disabled || (!isVm(backup) && t`Only for VMs.`),
       run: () => restoreDisk(storage, backup, vmid),
     },
-    { label: "Download", run: () => downloadVolume(storage, volume) },
-    { label: "Verify", run: () => verify(path, volume) },
+    { label: t`Download`, run: () => downloadVolume(storage, volume) },
+    { label: t`Verify`, run: () => verify(path, volume) },
     {
-      label: "Test restore",
+      label: t`Test restore`,
       disabled: disabled || needs("/", "Sys.Modify"),
       run: () =>
         openForm({
-          title: "Test restore",
-          submitLabel: "Test",
-          intro: "Boots a copy without network, then removes it. VMs need the guest agent.",
-          fields: [{ name: "command", label: "Test command" }],
+          title: t`Test restore`,
+          submitLabel: t`Test`,
+          intro: t`Boots a copy without network, then removes it. VMs need the guest agent.`,
+          fields: [{ name: "command", label: t`Test command` }],
           request: (values) => post(`${vzdump}/restore-test`, { ...values, volume }),
         }),
     },
     {
-      label: "Edit",
+      label: t`Edit`,
       run: () =>
         openForm({
-          title: "Edit backup",
+          title: t`Edit backup`,
           // The list may have only the first line of the notes.
           load: () => get<Values>(item),
           fields: [
-            { name: "notes", label: "Notes", type: "textarea" },
-            { name: "protected", label: "Protected", type: "checkbox" },
+            { name: "notes", label: t`Notes`, type: "textarea" },
+            { name: "protected", label: t`Protected`, type: "checkbox" },
           ],
           request: (values, initial) => put(item, overwriteParams(values, initial)),
         }),
     },
     {
-      label: "Delete",
+      label: t`Delete`,
       danger: true,
-      disabled: !!backup.protected && "The backup is protected.",
-      run: () => confirmAction("Delete backup", `${volume} is permanently deleted.`, del(item), "Delete"),
+      disabled: !!backup.protected && t`The backup is protected.`,
+      run: () => confirmAction(t`Delete backup`, t`${volume} is permanently deleted.`, del(item), t`Delete`),
     },
   ];
 }
 
 function verify(path: string, volume?: string) {
   openForm({
-    title: "Verify",
-    submitLabel: "Verify",
-    intro: `Reads and checks ${volume ?? "all backups"}.`,
+    title: t`Verify`,
+    submitLabel: t`Verify`,
+    intro: volume ? t`Reads and checks ${volume}.` : t`Reads and checks all backups.`,
     request: () => post(`${path}/verify`, { volume }),
   });
 }
@@ -108,12 +110,12 @@ function PrunePreview({ path, params }: { path: string; params: Params }) {
     <Table
       query={query}
       columns={[
-        { title: "Date", value: ({ ctime }) => dateTime(ctime) },
-        { title: "Guest", value: "vmid" },
+        { title: t`Date`, value: ({ ctime }) => dateTime(ctime) },
+        { title: t`Guest`, value: "vmid" },
         {
-          title: "Result",
+          title: t`Result`,
           value: "mark",
-          render: ({ mark }) => <Badge tone={mark === "remove" ? "error" : "ok"}>{capitalize(mark)}</Badge>,
+          render: ({ mark }) => <Badge tone={mark === "remove" ? "error" : "ok"}>{stateLabel(mark)}</Badge>,
         },
       ]}
     />
@@ -125,30 +127,30 @@ async function prune(source: Storage, vmid?: number) {
   const retention = (await loadOptions()).backup.filter(({ name }) => name === "prune-backups");
   const params = (values: Values) => ({ vmid, "prune-backups": values["prune-backups"] });
   openForm({
-    title: `Prune backups${vmid ? ` of guest ${vmid}` : ""} in ${placeOf(source)}`,
-    submitLabel: "Prune",
+    title: vmid ? t`Prune backups of guest ${vmid} in ${placeOf(source)}` : t`Prune backups in ${placeOf(source)}`,
+    submitLabel: t`Prune`,
     danger: true,
-    fields: optionFields(retention, { "prune-backups": { hint: "Default: the storage's." } }),
+    fields: optionFields(retention, { "prune-backups": { hint: t`Default: the storage's.` } }),
     preview: (values) => <PrunePreview path={path} params={params(values)} />,
     request: (values) => del(path, params(values)),
   });
 }
 
 function Verification({ verification }: Backup) {
-  if (!verification) return <span class="muted">Not verified</span>;
+  if (!verification) return <span class="muted">{t`Not verified`}</span>;
   const [, node, ...fields] = verification.upid.split(":");
   // A backup server's UPID has one more field before the start time.
   const time = dateTime(Number.parseInt(fields.at(-5) ?? "", 16));
   const badge = {
-    ok: <Badge tone="ok">Verified</Badge>,
-    failed: <Badge tone="error">Failed</Badge>,
-    suspect: <Badge tone="warning">Suspect</Badge>,
+    ok: <Badge tone="ok">{t`Verified`}</Badge>,
+    failed: <Badge tone="error">{t`Failed`}</Badge>,
+    suspect: <Badge tone="warning">{t`Suspect`}</Badge>,
   }[verification.state];
   if (!nodes.value.some((entry) => entry.node === node) || fields.at(-4) !== "verifybackups") {
     return <span title={time}>{badge}</span>;
   }
   return (
-    <button type="button" title={`${time}. Show the task log.`} onClick={() => showTask(verification.upid)}>
+    <button type="button" title={t`${time}. Show the task log.`} onClick={() => showTask(verification.upid)}>
       {badge}
     </button>
   );
@@ -181,39 +183,39 @@ export function BackupTable({ places, vmid, toolbar }: BackupTableProps) {
         </Notice>
       )}
       <Table
-        title="Backups"
+        title={t`Backups`}
         query={{ data: data?.backups, error }}
         rowKey={({ source, volid }) => `${placeOf(source)} ${volid}`}
-        empty={isPartial ? "No backups were found in the storages that could be read." : "There are no backups."}
+        empty={isPartial ? t`No backups were found in the storages that could be read.` : t`There are no backups.`}
         toolbar={
           <>
-            {pruning.length === 1 && <Button {...pruning[0]} label="Prune" />}
-            {pruning.length > 1 && <Menu label="Prune" actions={pruning} />}
+            {pruning.length === 1 && <Button {...pruning[0]} label={t`Prune`} />}
+            {pruning.length > 1 && <Menu label={t`Prune`} actions={pruning} />}
             {toolbar}
           </>
         }
         actions={(backup) => actions(backup, vmid)}
         columns={[
-          { title: "Date", value: ({ ctime }) => dateTime(ctime) },
-          vmid ? { title: "Storage", value: ({ source }) => placeOf(source) } : { title: "Guest", value: guestOf },
+          { title: t`Date`, value: ({ ctime }) => dateTime(ctime) },
+          vmid ? { title: t`Storage`, value: ({ source }) => placeOf(source) } : { title: t`Guest`, value: guestOf },
           {
-            title: "Notes",
+            title: t`Notes`,
             value: "notes",
             wrap: true,
             render: ({ notes, protected: isProtected }) => (
               <>
-                {notes} {Boolean(isProtected) && <Badge tone="info">Protected</Badge>}
+                {notes} {Boolean(isProtected) && <Badge tone="info">{t`Protected`}</Badge>}
               </>
             ),
           },
           {
-            title: "Verification",
+            title: t`Verification`,
             value: ({ verification }) => verification?.state,
             render: Verification,
             secondary: true,
           },
-          { title: "Format", value: "format", wideOnly: true },
-          { title: "Size", value: "size", render: ({ size }) => bytes(size), secondary: true },
+          { title: t`Format`, value: "format", wideOnly: true },
+          { title: t`Size`, value: "size", render: ({ size }) => bytes(size), secondary: true },
         ]}
       />
     </>
@@ -226,7 +228,7 @@ export default function Backups({ storage }: { storage: Storage }) {
   return (
     <BackupTable
       places={places}
-      toolbar={<Button label="Verify all" disabled={disabled} run={() => verify(storagePath(storage))} />}
+      toolbar={<Button label={t`Verify all`} disabled={disabled} run={() => verify(storagePath(storage))} />}
     />
   );
 }

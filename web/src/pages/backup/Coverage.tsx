@@ -1,5 +1,6 @@
 import { type Row, useApi } from "@/api";
 import { dateTime } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { Badge, Table } from "@/ui";
 import { LastResult, lastSuccess } from "./results";
 
@@ -11,29 +12,29 @@ export function Coverage({ vmid }: { vmid?: number }) {
   const rows = data?.filter((row) => !vmid || row.vmid === vmid).sort((a, b) => a.jobs.length - b.jobs.length);
   return (
     <Table<Covered>
-      title="Coverage"
+      title={t`Coverage`}
       query={{ data: rows, error }}
       rowKey={(row) => row.vmid}
-      empty="There are no guests."
+      empty={t`There are no guests.`}
       columns={[
-        ...(vmid ? [] : [{ title: "Guest", value: (row: Covered) => `${row.vmid} ${row.name ?? ""}` }]),
+        ...(vmid ? [] : [{ title: t`Guest`, value: (row: Covered) => `${row.vmid} ${row.name ?? ""}` }]),
         {
-          title: "Jobs",
+          title: t`Jobs`,
           value: ({ jobs }) => jobs.join(),
-          render: ({ jobs }) => jobs.join(", ") || <Badge tone="warning">No job</Badge>,
+          render: ({ jobs }) => jobs.join(", ") || <Badge tone="warning">{t`No job`}</Badge>,
         },
-        { title: "Last result", value: "last-status", wrap: true, render: (row) => <LastResult row={row} /> },
-        { title: "Last success", value: "last-success", render: lastSuccess },
+        { title: t`Last result`, value: "last-status", wrap: true, render: (row) => <LastResult row={row} /> },
+        { title: t`Last success`, value: "last-success", render: lastSuccess },
         {
-          title: "Last successful restore test",
+          title: t`Last successful restore test`,
           value: "restored",
           wrap: true,
           render: (row) => (
             <>
-              {row.restored ? dateTime(row.restored) : "Never"}{" "}
+              {row.restored ? dateTime(row.restored) : t`Never`}{" "}
               {row.error && (
                 <>
-                  <Badge tone="error">Latest failed</Badge> {row.error}
+                  <Badge tone="error">{t`Latest failed`}</Badge> {row.error}
                 </>
               )}
             </>

@@ -1,6 +1,7 @@
 import { useState } from "preact/hooks";
 import { API_ROOT, encode, errorText, get, type Row, useQuery } from "@/api";
 import { bytes } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { Button, Notice, Table } from "@/ui";
 
 type Entry = Row<"/nodes/{node}/storage/{storage}/file-restore/list">;
@@ -29,7 +30,7 @@ export function Files({ path, volume, isVm }: { path: string; volume: string; is
   if (isVm && !parents.length && !query.data && !query.error) {
     return (
       <div aria-busy="true">
-        <Notice tone="info">Opening the disks of the backup. The task “File restore” shows the progress.</Notice>
+        <Notice tone="info">{t`Opening the disks of the backup. The task “File restore” shows the progress.`}</Notice>
       </div>
     );
   }
@@ -38,24 +39,19 @@ export function Files({ path, volume, isVm }: { path: string; volume: string; is
       title={`/${parents.map(({ text }) => text).join("/")}`}
       query={query}
       rowKey={({ filepath }) => filepath}
-      empty="The directory is empty."
-      toolbar={parents.length > 0 && <Button label="Up" run={() => setParents(parents.slice(0, -1))} />}
+      empty={t`The directory is empty.`}
+      toolbar={parents.length > 0 && <Button label={t`Up`} run={() => setParents(parents.slice(0, -1))} />}
       columns={[
         {
-          title: "Name",
+          title: t`Name`,
           value: "text",
           render: (entry) =>
             entry.leaf ? entry.text : <Button label={`${entry.text}/`} run={() => setParents([...parents, entry])} />,
         },
-        { title: "Size", value: "size", render: ({ type, size }) => type === "f" && bytes(size) },
+        { title: t`Size`, value: "size", render: ({ type, size }) => type === "f" && bytes(size) },
         {
-          title: "Download",
-          render: (entry) =>
-            "df".includes(entry.type) && (
-              <a href={link(entry)} download>
-                Download
-              </a>
-            ),
+          title: t`Download`,
+          render: (entry) => "df".includes(entry.type) && <a href={link(entry)} download>{t`Download`}</a>,
         },
       ]}
     />

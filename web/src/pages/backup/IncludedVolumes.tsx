@@ -1,5 +1,6 @@
 import { get, url } from "@/api";
 import { capitalize } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { Badge, showDialog, Table } from "@/ui";
 
 interface Included {
@@ -13,19 +14,19 @@ export async function showIncludedVolumes(job: string) {
     disks.map((disk) => ({ ...disk, guest: `${id} ${name}` })),
   );
   showDialog(
-    `Disks in job ${job}`,
+    t`Disks in job ${job}`,
     <Table
       query={{ data: rows }}
-      empty="The job selects no guest that has a disk."
+      empty={t`The job selects no guest that has a disk.`}
       columns={[
-        { title: "Guest", value: "guest" },
-        { title: "Disk", value: "name" },
+        { title: t`Guest`, value: "guest" },
+        { title: t`Disk`, value: "name" },
         {
-          title: "Backed up",
+          title: t`Backed up`,
           value: "included",
-          render: ({ included }) => <Badge tone={included ? "ok" : "warning"}>{included ? "Yes" : "No"}</Badge>,
+          render: ({ included }) => <Badge tone={included ? "ok" : "warning"}>{included ? t`Yes` : t`No`}</Badge>,
         },
-        { title: "Reason", value: ({ included, reason }) => (included ? "" : capitalize(reason)), wrap: true },
+        { title: t`Reason`, value: ({ included, reason }) => (included ? "" : capitalize(reason)), wrap: true },
       ]}
     />,
     true,

@@ -1,5 +1,6 @@
 import { get, type Params, type Row, url, useApi } from "@/api";
 import { dateTime } from "@/lib/format";
+import { c, t } from "@/lib/i18n";
 import { needs } from "@/state";
 import {
   CrudTable,
@@ -21,7 +22,7 @@ import { UpkeepJobs } from "./UpkeepJobs";
 type Job = Row<"/cluster/backup"> & Params;
 
 const fields = ({ schedule, backup }: BackupOptions, job?: Job): Field[] => [
-  { name: "id", label: "Name", required: true, wide: true },
+  { name: "id", label: t`Name`, required: true, wide: true },
   ...backupFields([...schedule, ...backup], !job, {
     schedule: { default: "21:00", hint: undefined },
     storage: { required: true, options: () => backupStorages() },
@@ -29,7 +30,7 @@ const fields = ({ schedule, backup }: BackupOptions, job?: Job): Field[] => [
     exclude: { type: "multiselect", options: guestOptions, when: ({ all }) => isChecked(all) },
     pool: { options: listOptions("/pools", "poolid"), when: ({ all }) => !isChecked(all) },
     vmid: { type: "multiselect", options: guestOptions, when: ({ all, pool }) => !isChecked(all) && !pool },
-    node: { options: nodeOptions, placeholder: "All" },
+    node: { options: nodeOptions, placeholder: t`All` },
   }),
 ];
 
@@ -50,38 +51,38 @@ const toUpdate = (values: Values, initial: Values) =>
 
 export default function Jobs() {
   const options = useApi<BackupOptions>(OPTIONS_PATH, {}, { live: false }).data;
-  const disabled = needs("/", "Sys.Modify") || (options ? undefined : "Loading");
+  const disabled = needs("/", "Sys.Modify") || (options ? undefined : t`Loading`);
   return (
     <>
       <CrudTable<Job>
-        title="Backup jobs"
-        noun="backup job"
+        title={t`Backup jobs`}
+        noun={c("item").t`backup job`}
         path="/cluster/backup"
         idKey="id"
         disabled={disabled}
         fields={(job) => (options ? fields(options, job) : [])}
         load={load}
         toUpdate={toUpdate}
-        removal={({ id }) => `${id} no longer runs. Its backups stay.`}
+        removal={({ id }) => t`${id} no longer runs. Its backups stay.`}
         actions={(job) => [
           {
-            label: "Run now",
+            label: t`Run now`,
             disabled: disabled || job.problem,
-            run: () => runNow("/cluster/backup", job.id, "The job backs up its guests and prunes older backups."),
+            run: () => runNow("/cluster/backup", job.id, t`The job backs up its guests and prunes older backups.`),
           },
-          { label: "Show disks", run: () => showIncludedVolumes(job.id) },
+          { label: t`Show disks`, run: () => showIncludedVolumes(job.id) },
         ]}
         columns={[
-          { title: "Name", value: "id" },
-          { title: "Schedule", value: "schedule", secondary: true },
-          { title: "Storage", value: (job) => job.storage ?? "local", secondary: true },
-          { title: "Guests", value: (job) => job.guests.length, secondary: true },
-          { title: "Last result", value: "last-status", wrap: true, render: (row) => <LastResult row={row} /> },
-          { title: "Last success", value: "last-success", render: lastSuccess },
+          { title: t`Name`, value: "id" },
+          { title: t`Schedule`, value: "schedule", secondary: true },
+          { title: t`Storage`, value: (job) => job.storage ?? "local", secondary: true },
+          { title: t`Guests`, value: (job) => job.guests.length, secondary: true },
+          { title: t`Last result`, value: "last-status", wrap: true, render: (row) => <LastResult row={row} /> },
+          { title: t`Last success`, value: "last-success", render: lastSuccess },
           {
-            title: "Next run",
+            title: t`Next run`,
             wrap: true,
-            value: (job) => job.problem ?? (job["next-run"] ? dateTime(job["next-run"]) : "Never"),
+            value: (job) => job.problem ?? (job["next-run"] ? dateTime(job["next-run"]) : t`Never`),
           },
         ]}
       />

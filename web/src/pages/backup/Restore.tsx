@@ -1,7 +1,9 @@
 /** The dialog that restores a backup to a new guest or over an existing one. */
+
 import { signal } from "@preact/signals";
 import { type Guest, get, post, type Row, type Storage, url, useQuery } from "@/api";
 import { dateTime } from "@/lib/format";
+import { jt, t } from "@/lib/i18n";
 import { can, guestLabel, onlineNodes } from "@/state";
 import {
   type Field,
@@ -23,7 +25,7 @@ import { damageFields } from "./damage";
 type Backup = Row<"/nodes/{node}/storage/{storage}/content">;
 type GuestType = Guest["type"];
 
-const AS_IN_BACKUP = "As in the backup";
+const AS_IN_BACKUP = t`As in the backup`;
 
 /** Return the guest that the restore would replace. */
 const targetOf = ({ vmid }: Values) => guestById(vmid);
@@ -31,13 +33,15 @@ const targetOf = ({ vmid }: Values) => guestById(vmid);
 function obstacle(target: Guest, type: GuestType, storage: Storage): string | false {
   const name = guestLabel(target);
   if (target.type !== type)
-    return `${name} cannot be replaced by a ${type === "qemu" ? "VM" : "container"}. Choose another ID.`;
+    return type === "qemu"
+      ? t`${name} cannot be replaced by a VM. Choose another ID.`
+      : t`${name} cannot be replaced by a container. Choose another ID.`;
   if (!onlineNodes.value.includes(target.node))
-    return `${name} is on ${target.node}, which is offline. Choose another ID.`;
+    return t`${name} is on ${target.node}, which is offline. Choose another ID.`;
   if (!storage.shared && target.node !== storage.node)
-    return `${name} is on ${target.node}, but only ${storage.node} can read this backup. Choose another ID.`;
-  if (target.lock) return `${name} is locked (${target.lock}).`;
-  return target.status === "running" && `${name} is running. Stop it first, or choose another ID.`;
+    return t`${name} is on ${target.node}, but only ${storage.node} can read this backup. Choose another ID.`;
+  if (target.lock) return t`${name} is locked (${target.lock}).`;
+  return target.status === "running" && t`${name} is running. Stop it first, or choose another ID.`;
 }
 
 /** Why a target is protected, by its ID. Only its config says so, which `Overwrite` loads. */
@@ -51,12 +55,12 @@ function Overwrite({ target }: { target: Guest }) {
   });
   return (
     <Notice tone="warning">
-      <strong>This overwrites {guestLabel(target)}.</strong>
+      <strong>{t`This overwrites ${guestLabel(target)}.`}</strong>
       <Loaded query={query}>
         {({ config, snapshots }) => (
-          <Losses items={["The configuration", ...snapshots, ...diskNames(config, { attachedOnly: true })]}>
+          <Losses items={[t`The configuration`, ...snapshots, ...diskNames(config, { attachedOnly: true })]}>
             {" "}
-            It loses the following. A disk is kept only if the backup has no replacement for it.
+            {t`It loses the following. A disk is kept only if the backup has no replacement for it.`}
           </Losses>
         )}
       </Loaded>
@@ -67,29 +71,29 @@ function Overwrite({ target }: { target: Guest }) {
 function fields(storage: Storage, type: GuestType): Field[] {
   const isNew = (values: Values) => !targetOf(values);
   const overrides: Field[] = [
-    { name: type === "qemu" ? "name" : "hostname", label: "Name" },
+    { name: type === "qemu" ? "name" : "hostname", label: t`Name` },
     { ...MEMORY, advanced: true },
     { ...CORES, advanced: true },
     {
       name: "unprivileged",
-      label: "Privileges",
-      options: labelled({ 1: "Unprivileged", 0: "Privileged: root can take over the node" }),
+      label: t`Privileges`,
+      options: labelled({ 1: t`Unprivileged`, 0: t`Privileged: root can take over the node` }),
       when: () => type === "lxc" && can("/", "Sys.Modify"),
       advanced: true,
     },
   ];
   return [
-    { ...VMID, label: "Guest ID" },
+    { ...VMID, label: t`Guest ID` },
     {
       name: "node",
-      label: "Node",
+      label: t`Node`,
       required: true,
       options: storage.shared ? placementOptions : [storage.node],
       when: isNew,
     },
     {
       name: "storage",
-      label: "Storage",
+      label: t`Storage`,
       placeholder: AS_IN_BACKUP,
       dependsOn: ["node", "vmid"],
       options: (values) =>
@@ -100,20 +104,20 @@ function fields(storage: Storage, type: GuestType): Field[] {
     BANDWIDTH,
     {
       name: "unique",
-      label: "New MAC addresses",
+      label: t`New MAC addresses`,
       type: "checkbox",
-      hint: "Needed if the original guest runs on the same network.",
+      hint: t`Needed if the original guest runs on the same network.`,
     },
     {
       name: "live-restore",
-      label: "Live restore",
+      label: t`Live restore`,
       type: "checkbox",
-      hint: "Start the VM at once. If the restore fails, what the VM wrote meanwhile is lost.",
+      hint: t`Start the VM at once. If the restore fails, what the VM wrote meanwhile is lost.`,
       when: () => type === "qemu" && storage.plugintype === "restic",
     },
     {
       name: "start",
-      label: "Start afterwards",
+      label: t`Start afterwards`,
       type: "checkbox",
       when: (values) => !isChecked(values["live-restore"]),
     },
@@ -135,17 +139,13 @@ export async function restore(storage: Storage, backup: Backup, vmid?: number) {
   const type = backup.format.includes("vm") ? "qemu" : "lxc";
   const source = type === "qemu" ? { archive: backup.volid } : { ostemplate: backup.volid, restore: 1 };
   const original = guestById(backup.vmid);
-  const subject = backup.vmid ? `${type === "qemu" ? "VM" : "CT"} ${backup.vmid}` : "a guest";
+  const subject = backup.vmid ? `${type === "qemu" ? "VM" : "CT"} ${backup.vmid}` : t`a guest`;
   return openForm({
-    title: "Restore backup",
+    title: t`Restore backup`,
     intro: (
-      <>
-        The backup of {subject} from {dateTime(backup.ctime)}
-        <br />
-        <small>{volumeLabel(backup.volid)}</small>
-      </>
+      <>{jt`The backup of ${subject} from ${dateTime(backup.ctime)}${<br />}${<small>{volumeLabel(backup.volid)}</small>}`}</>
     ),
-    submitLabel: "Restore",
+    submitLabel: t`Restore`,
     danger: (values) => Boolean(targetOf(values)),
     initial: {
       node: storage.node,

@@ -1,6 +1,8 @@
 /** The jobs that verify stored backups and copy them to a second repository. */
+
 import type { Params, Row } from "@/api";
 import { dateTime } from "@/lib/format";
+import { c, t, verbatim } from "@/lib/i18n";
 import { CrudTable, type Field, guestOptions, nodeOptions, optionFields } from "@/ui";
 import { type BackupOptions, backupStorages } from "./fields";
 import { LastResult, lastSuccess } from "./results";
@@ -11,27 +13,27 @@ type Kind = "verify" | "copy";
 
 const TEXTS = {
   verify: {
-    title: "Verification jobs",
-    noun: "verification job",
-    schedule: "sat 06:00",
-    effect: "The job reads and checks the backups that are due.",
+    title: t`Verification jobs`,
+    noun: c("item").t`verification job`,
+    schedule: verbatim("sat 06:00"),
+    effect: t`The job reads and checks the backups that are due.`,
   },
   copy: {
-    title: "Copy jobs",
-    noun: "copy job",
+    title: t`Copy jobs`,
+    noun: c("item").t`copy job`,
     schedule: "05:00",
-    effect: "The job copies new backups and prunes the target.",
+    effect: t`The job copies new backups and prunes the target.`,
   },
 };
 
 const fields = (options: BackupOptions, kind: Kind): Field[] => [
-  { name: "id", label: "Name", required: true, wide: true },
+  { name: "id", label: t`Name`, required: true, wide: true },
   ...optionFields([...options[kind], ...options.schedule], {
     schedule: { default: TEXTS[kind].schedule, hint: undefined },
     storage: { options: () => backupStorages(kind === "copy" ? "restic" : undefined) },
     target: { options: () => backupStorages("restic") },
-    vmid: { type: "multiselect", options: guestOptions, hint: "Default: all." },
-    node: { options: nodeOptions, placeholder: "Automatic" },
+    vmid: { type: "multiselect", options: guestOptions, hint: t`Default: all.` },
+    node: { options: nodeOptions, placeholder: t`Automatic` },
   }),
 ];
 
@@ -44,24 +46,24 @@ export function UpkeepJobs({ options, disabled }: { options?: BackupOptions; dis
       idKey="id"
       disabled={disabled}
       fields={() => (options ? fields(options, kind) : [])}
-      removal={({ id }) => `${id} no longer runs. No backup is removed.`}
+      removal={({ id }) => t`${id} no longer runs. No backup is removed.`}
       actions={(job) => [
         {
-          label: "Run now",
+          label: t`Run now`,
           disabled: disabled || job.problem,
           run: () => runNow(`/cluster/jobs/${kind}`, job.id, TEXTS[kind].effect),
         },
       ]}
       columns={[
-        { title: "Name", value: "id" },
-        { title: "Schedule", value: "schedule", secondary: true },
-        { title: "Storage", value: (job) => [job.storage, job.target].filter(Boolean).join(" to ") },
-        { title: "Last result", value: "last-status", wrap: true, render: (row) => <LastResult row={row} /> },
-        { title: "Last success", value: "last-success", render: lastSuccess, secondary: true },
+        { title: t`Name`, value: "id" },
+        { title: t`Schedule`, value: "schedule", secondary: true },
+        { title: t`Storage`, value: (job) => (job.target ? t`${job.storage} to ${job.target}` : job.storage) },
+        { title: t`Last result`, value: "last-status", wrap: true, render: (row) => <LastResult row={row} /> },
+        { title: t`Last success`, value: "last-success", render: lastSuccess, secondary: true },
         {
-          title: "Next run",
+          title: t`Next run`,
           wrap: true,
-          value: (job) => job.problem ?? (job["next-run"] ? dateTime(job["next-run"]) : "Never"),
+          value: (job) => job.problem ?? (job["next-run"] ? dateTime(job["next-run"]) : t`Never`),
         },
       ]}
     />

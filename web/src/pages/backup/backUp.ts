@@ -1,4 +1,5 @@
 import { type Guest, get, post, url } from "@/api";
+import { t } from "@/lib/i18n";
 import { guestLabel } from "@/state";
 import { openForm, storageOptions, type Values } from "@/ui";
 import { backupFields, loadOptions, selectsGuests } from "./fields";
@@ -16,8 +17,8 @@ async function formDefaults(node: string): Promise<Values> {
 
 export async function backUp(guest: Guest) {
   return openForm({
-    title: `Back up ${guestLabel(guest)}`,
-    submitLabel: "Back up",
+    title: t`Back up ${guestLabel(guest)}`,
+    submitLabel: t`Back up`,
     fields: backupFields((await loadOptions()).backup, true, {
       storage: { required: true, default: undefined, options: storageOptions(guest.node, "backup") },
       remove: { default: 0 },

@@ -1,6 +1,8 @@
 /** Form fields that manual backups and jobs share. */
+
 import { get } from "@/api";
 import { splitList } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { can, storages } from "@/state";
 import { type Field, isChecked, labelled, type OptionDefinition, optionFields } from "@/ui";
 
@@ -23,7 +25,7 @@ export function backupFields(options: OptionDefinition[], isNew: boolean, overri
     {
       compress: {
         default: isNew ? "zstd" : undefined,
-        options: labelled({ zstd: "ZSTD", lzo: "LZO", gzip: "GZIP", 0: "None" }),
+        options: labelled({ zstd: "ZSTD", lzo: "LZO", gzip: "GZIP", 0: t`None` }),
         hint: undefined,
       },
       "notes-template": { default: isNew ? "{{guestname}}" : undefined },

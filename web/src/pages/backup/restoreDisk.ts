@@ -1,4 +1,5 @@
 import { get, post, type Storage, url } from "@/api";
+import { t } from "@/lib/i18n";
 import { guestLabel, guests } from "@/state";
 import { openForm, storageOptions } from "@/ui";
 import { BANDWIDTH, guestById, toKib } from "../guest/fields";
@@ -13,21 +14,21 @@ export async function restoreDisk(storage: Storage, backup: Backup, vmid?: numbe
   const vms = guests.value.filter(({ type, node }) => type === "qemu" && (storage.shared || node === storage.node));
   const suggested = vms.find((vm) => vm.vmid === (vmid ?? original));
   return openForm({
-    title: "Restore one disk",
-    submitLabel: "Restore",
-    intro: "The disk is added to the VM as an unused disk. Nothing is overwritten.",
+    title: t`Restore one disk`,
+    submitLabel: t`Restore`,
+    intro: t`The disk is added to the VM as an unused disk. Nothing is overwritten.`,
     initial: { disk: disks[0], vmid: suggested && String(suggested.vmid) },
     fields: [
-      { name: "disk", label: "Disk", required: true, options: disks },
+      { name: "disk", label: t`Disk`, required: true, options: disks },
       {
         name: "vmid",
-        label: "Add to",
+        label: t`Add to`,
         required: true,
         options: vms.map((vm) => ({ value: String(vm.vmid), label: guestLabel(vm) })),
       },
       {
         name: "storage",
-        label: "Storage",
+        label: t`Storage`,
         required: true,
         dependsOn: ["vmid"],
         options: (values) => storageOptions(guestById(values.vmid)?.node ?? storage.node, "images"),

@@ -1,13 +1,15 @@
 /** Finding backups, wherever they are stored. */
+
 import { errorText, get, type Row, type Storage, useQuery } from "@/api";
 import { splitList } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { plainText } from "@/lib/problems";
 import { nodeOffline, storagePath, storages } from "@/state";
 
 /** A backup, and the storage through which it was read. */
 export type Backup = Row<"/nodes/{node}/storage/{storage}/content"> & { source: Storage };
 
-export const placeOf = ({ storage, node, shared }: Storage) => (shared ? storage : `${storage} on ${node}`);
+export const placeOf = ({ storage, node, shared }: Storage) => (shared ? storage : t`${storage} on ${node}`);
 
 const isUsable = (storage: Storage) => storage.status === "available" && !nodeOffline(storage.node);
 
@@ -36,7 +38,7 @@ async function readPlace(entries: Storage[], vmid?: number): Promise<{ backups: 
   }
   // Nothing is expected on a storage that was switched off on purpose.
   const isDisabled = vmid && /is disabled/.test(cause);
-  return { backups: [], gap: isDisabled ? undefined : `Backups in ${placeOf(entries[0])} cannot be listed. ${cause}` };
+  return { backups: [], gap: isDisabled ? undefined : t`Backups in ${placeOf(entries[0])} cannot be listed. ${cause}` };
 }
 
 /** Load the backups in these places, newest first. */

@@ -1,4 +1,6 @@
 import { type Guest, type Result, useApi } from "@/api";
+import { sentences } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { guestPath } from "@/state";
 import { Card, Loaded, LogText } from "@/ui";
 
@@ -8,9 +10,9 @@ const CONTROLS = /\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b]*(?:\x07|\x1b\\)|[ -/]
 export default function ConsoleLog({ guest }: { guest: Guest }) {
   const path = `${guestPath(guest)}/console-log`;
   const query = useApi<Result<"/nodes/{node}/qemu/{vmid}/console-log">>(path, {}, { pollMs: 5000 });
-  const empty = `Nothing has been logged.${guest.type === "qemu" ? " A VM needs a serial port for this." : ""}`;
+  const empty = sentences(t`Nothing has been logged.`, guest.type === "qemu" && t`A VM needs a serial port for this.`);
   return (
-    <Card title="Console log (last 64 KiB)">
+    <Card title={t`Console log (last 64 KiB)`}>
       <Loaded query={query}>{({ data }) => (data ? <LogText text={data.replace(CONTROLS, "")} /> : empty)}</Loaded>
     </Card>
   );

@@ -1,4 +1,5 @@
 import { ScrollText } from "lucide-preact";
+import { t } from "@/lib/i18n";
 import type { Pages } from "@/pages/registry";
 import { can } from "@/state";
 
@@ -6,7 +7,7 @@ export const pages: Pages = {
   guest: [
     {
       id: "console-log",
-      title: "Console log",
+      title: t`Console log`,
       icon: ScrollText,
       order: 81,
       visible: ({ guest }) => !guest.template && can(`/vms/${guest.vmid}`, "VM.Console"),

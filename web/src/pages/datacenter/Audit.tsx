@@ -1,5 +1,6 @@
 import { get, type Row, url, useQuery } from "@/api";
 import { dateTime } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { nodes } from "@/state";
 import { Badge, Facts, Notice, showDialog, Table } from "@/ui";
 
@@ -30,13 +31,13 @@ function showRecord(record: AuditRecord) {
     operation(record),
     <Facts
       items={{
-        Time: dateTime(record.time_ms / 1000),
-        User: record.author,
-        Address: record.client,
-        Node: record.node,
-        "Forwarded by": record.via,
-        Result: record.result,
-        Request: <code>{request(record).join("\n")}</code>,
+        [t`Time`]: dateTime(record.time_ms / 1000),
+        [t`User`]: record.author,
+        [t`Address`]: record.client,
+        [t`Node`]: record.node,
+        [t`Forwarded by`]: record.via,
+        [t`Result`]: record.result,
+        [t`Request`]: <code>{request(record).join("\n")}</code>,
       }}
     />,
   );
@@ -47,19 +48,19 @@ export default function Audit() {
   return (
     <>
       {data && data.missing.length > 0 && (
-        <Notice tone="warning">Cannot load the records of {data.missing.join(", ")}.</Notice>
+        <Notice tone="warning">{t`Cannot load the records of ${data.missing.join(", ")}.`}</Notice>
       )}
       <Table
-        title={`Audit log (latest ${LIMIT} records of each node)`}
+        title={t`Audit log (latest ${LIMIT} records of each node)`}
         query={{ data: data?.records }}
         columns={[
-          { title: "Time", value: (record) => dateTime(record.time_ms / 1000), secondary: true },
+          { title: t`Time`, value: (record) => dateTime(record.time_ms / 1000), secondary: true },
           {
-            title: "User",
-            value: (record) => (/^(front|stranger)\//.test(record.author) ? "Not logged in" : record.author),
+            title: t`User`,
+            value: (record) => (/^(front|stranger)\//.test(record.author) ? t`Not logged in` : record.author),
           },
           {
-            title: "Operation",
+            title: t`Operation`,
             value: operation,
             render: (record) => (
               <button type="button" class="link" onClick={() => showRecord(record)}>
@@ -68,11 +69,11 @@ export default function Audit() {
             ),
           },
           {
-            title: "Result",
+            title: t`Result`,
             value: "result",
             render: ({ result }) => <Badge tone={result === "OK" ? "ok" : "error"}>{result}</Badge>,
           },
-          { title: "Request", value: (record) => request(record).join(" "), secondary: true },
+          { title: t`Request`, value: (record) => request(record).join(" "), secondary: true },
         ]}
       />
     </>

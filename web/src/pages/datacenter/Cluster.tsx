@@ -1,7 +1,8 @@
 import { Plus } from "lucide-preact";
 import { post, type Result, useApi } from "@/api";
 import { shellCommand } from "@/lib/cli";
-import { dateTime, plural } from "@/lib/format";
+import { dateTime } from "@/lib/format";
+import { jt, msgid, plural, t } from "@/lib/i18n";
 import { can, link, needsRoot } from "@/state";
 import { Badge, Button, Card, Copyable, Facts, labelled, Notice, openForm, Status, showDialog, Table } from "@/ui";
 import { ClusterLinks } from "./ClusterLinks";
@@ -9,30 +10,27 @@ import { memberActions } from "./members";
 
 function addNode(address?: string) {
   return openForm<Result<"/cluster/config/join-token", "post">>({
-    title: "Add node",
-    submitLabel: "Create join token",
-    intro: "A join token admits one node, which then has access to the whole cluster.",
+    title: t`Add node`,
+    submitLabel: t`Create join token`,
+    intro: t`A join token admits one node, which then has access to the whole cluster.`,
     fields: [
       {
         name: "ttl",
-        label: "Valid for",
+        label: t`Valid for`,
         required: true,
-        options: labelled({ 3600: "1 hour", 86400: "1 day", 604800: "1 week" }),
+        options: labelled({ 3600: t`1 hour`, 86400: t`1 day`, 604800: t`1 week` }),
       },
     ],
     request: (values) => post("/cluster/config/join-token", values),
     onDone: ({ token, expire }) =>
       showDialog(
-        "Join token",
+        t`Join token`,
         <>
-          <p>
-            Install Kvorum on the new node, open <code>https://NEW-NODE:8006/</code> and choose Join a cluster. Paste
-            this as the address of a member:
-          </p>
+          <p>{jt`Install Kvorum on the new node, open ${<code>https://NEW-NODE:8006/</code>} and choose Join a cluster. Paste this as the address of a member:`}</p>
           <Copyable text={address ?? location.hostname} />
-          <p>Paste this as the join token. It is valid until {dateTime(expire)}.</p>
+          <p>{t`Paste this as the join token. It is valid until ${dateTime(expire)}.`}</p>
           <Copyable text={token} />
-          <p>Or run this command on the new node as root, and give it the token:</p>
+          <p>{t`Or run this command on the new node as root, and give it the token:`}</p>
           <Copyable text={shellCommand("kvorum", "cluster", "join", address, "-")} />
         </>,
       ),
@@ -44,20 +42,22 @@ function ConfigCheck() {
   return (
     <>
       <Table
-        title="Configuration check"
+        title={t`Configuration check`}
         query={{ data: data?.problems, error }}
-        empty={`No problems in ${plural(data?.files ?? 0, "file")}.`}
+        empty={plural(data?.files ?? 0, msgid`No problems in # file.`, `No problems in # files.`)}
         columns={[
           {
-            title: "Severity",
+            title: t`Severity`,
             value: "warning",
             render: ({ warning }) => <Status value={warning ? "warning" : "error"} />,
           },
-          { title: "File", value: ({ path, line }) => `${path}:${line}`, wrap: true },
-          { title: "Problem", value: "cause", wrap: true },
+          { title: t`File`, value: ({ path, line }) => `${path}:${line}`, wrap: true },
+          { title: t`Problem`, value: "cause", wrap: true },
         ]}
       />
-      {data && data.omitted > 0 && <Notice>Not shown: {plural(data.omitted, "more problem")}.</Notice>}
+      {data && data.omitted > 0 && (
+        <Notice>{t`Not shown: ${plural(data.omitted, msgid`# more problem`, `# more problems`)}.`}</Notice>
+      )}
     </>
   );
 }
@@ -66,13 +66,13 @@ function CpuBaseline() {
   const { data, error } = useApi<Result<"/cluster/cpu-baseline">>("/cluster/cpu-baseline", {}, { live: false });
   return (
     <Table
-      title={data ? `CPU baseline: ${data.level}` : "CPU baseline"}
+      title={data ? t`CPU baseline: ${data.level}` : t`CPU baseline`}
       query={{ data: data?.nodes, error }}
       columns={[
-        { title: "Node", value: "node" },
-        { title: "Model", value: "model" },
-        { title: "Level", value: "level" },
-        { title: "Beyond the baseline", value: ({ problem, extra }) => problem || extra.join(" "), wrap: true },
+        { title: t`Node`, value: "node" },
+        { title: t`Model`, value: "model" },
+        { title: t`Level`, value: "level" },
+        { title: t`Beyond the baseline`, value: ({ problem, extra }) => problem || extra.join(" "), wrap: true },
       ]}
     />
   );
@@ -90,13 +90,13 @@ export default function Cluster() {
   return (
     <>
       <Table
-        title="Members"
+        title={t`Members`}
         rowKey={({ name }) => name}
         query={{ data: members, error }}
         actions={memberActions}
         toolbar={
           <Button
-            label="Add node"
+            label={t`Add node`}
             icon={Plus}
             primary
             disabled={needsRoot()}
@@ -105,32 +105,32 @@ export default function Cluster() {
         }
         columns={[
           {
-            title: "Node",
+            title: t`Node`,
             value: "name",
             render: ({ name, local }) => (
               <span class="inline">
                 <a href={link("node", name)}>{name}</a>
-                {local === 1 && <Badge tone="info">Connected</Badge>}
+                {local === 1 && <Badge tone="info">{t`Connected`}</Badge>}
               </span>
             ),
           },
           {
-            title: "Status",
+            title: t`Status`,
             value: "online",
             render: ({ online }) => <Status value={online ? "online" : "offline"} />,
           },
-          { title: "Address", value: "ip" },
+          { title: t`Address`, value: "ip" },
         ]}
       />
       {can("/", "Sys.Audit") && <ClusterLinks />}
       {can("/", "Sys.Audit") && <CpuBaseline />}
       {can("/", "Sys.Modify") && <ConfigCheck />}
-      <Card title="About">
+      <Card title={t`About`}>
         <Facts
           items={{
-            Version: version,
-            "REST API": <a href="/openapi.json">OpenAPI document</a>,
-            "Web UI": <a href="/licenses.txt">Third-party licences</a>,
+            [t`Version`]: version,
+            "REST API": <a href="/openapi.json">{t`OpenAPI document`}</a>,
+            [t`Web UI`]: <a href="/licenses.txt">{t`Third-party licences`}</a>,
           }}
         />
       </Card>

@@ -1,5 +1,6 @@
 import { Plus } from "lucide-preact";
 import { del, put, type Row, useApi } from "@/api";
+import { t } from "@/lib/i18n";
 import { needsRoot } from "@/state";
 import { Badge, Button, confirmAction, type Field, openForm, Status, Table } from "@/ui";
 
@@ -14,12 +15,12 @@ function editLink(number: number, rows: Link[]) {
   const nodes = number ? rows.filter(({ link }) => link === 0).map(({ node }) => node) : [];
   const known = (name: string) => current.find(({ node }) => node === name)?.address;
   const fields: Field[] = [
-    ...nodes.map((node) => ({ name: `node-${node}`, label: `Address of ${node}`, required: !!known(node) })),
-    { name: "priority", label: "Priority", type: "number", hint: "The working link with the highest one is used." },
+    ...nodes.map((node) => ({ name: `node-${node}`, label: t`Address of ${node}`, required: !!known(node) })),
+    { name: "priority", label: t`Priority`, type: "number", hint: t`The working link with the highest one is used.` },
   ];
   return openForm({
-    title: `${current.length ? "Edit" : "Add"} link ${number}`,
-    intro: number ? "Each address must already be configured on its node." : undefined,
+    title: current.length ? t`Edit link ${number}` : t`Add link ${number}`,
+    intro: number ? t`Each address must already be configured on its node.` : undefined,
     fields,
     initial: {
       priority: current[0]?.priority ?? 0,
@@ -40,40 +41,40 @@ export function ClusterLinks() {
   const disabled = needsRoot();
   const remove = (label: string, title: string, link: number, nodes?: string) => ({
     label,
-    disabled: disabled || (link === 0 && "Link 0 cannot be removed"),
+    disabled: disabled || (link === 0 && t`Link 0 cannot be removed`),
     danger: true,
-    run: () => confirmAction(title, "Cluster traffic uses the remaining links.", del(`${PATH}/${link}`, { nodes })),
+    run: () => confirmAction(title, t`Cluster traffic uses the remaining links.`, del(`${PATH}/${link}`, { nodes })),
   });
   return (
     <Table
-      title="Links"
+      title={t`Links`}
       query={query}
       rowKey={({ link, node }) => `${link}/${node}`}
       toolbar={
         <Button
-          label="Add link"
+          label={t`Add link`}
           icon={Plus}
-          disabled={disabled || (!free && "All eight links are in use")}
+          disabled={disabled || (!free && t`All eight links are in use`)}
           run={() => editLink(free ?? 1, rows)}
         />
       }
       actions={({ link, node }) => [
-        { label: "Edit", disabled, run: () => editLink(link, rows) },
-        remove("Remove from link", `Remove ${node} from link ${link}`, link, node),
-        remove("Remove link", `Remove link ${link}`, link),
+        { label: t`Edit`, disabled, run: () => editLink(link, rows) },
+        remove(t`Remove from link`, t`Remove ${node} from link ${link}`, link, node),
+        remove(t`Remove link`, t`Remove link ${link}`, link),
       ]}
       columns={[
-        { title: "Link", value: "link" },
-        { title: "Node", value: "node" },
-        { title: "Address", value: "address" },
-        { title: "Priority", value: "priority", secondary: true },
+        { title: t`Link`, value: "link" },
+        { title: t`Node`, value: "node" },
+        { title: t`Address`, value: "address" },
+        { title: t`Priority`, value: "priority", secondary: true },
         {
-          title: "Status",
+          title: t`Status`,
           value: "state",
           render: ({ state, active }) => (
             <span class="inline">
               {state !== "unknown" && <Status value={state === "up" ? "online" : "offline"} />}
-              {active === 1 && <Badge tone="info">In use</Badge>}
+              {active === 1 && <Badge tone="info">{t`In use`}</Badge>}
             </span>
           ),
         },

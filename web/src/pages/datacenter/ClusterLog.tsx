@@ -1,18 +1,19 @@
 import { type Result, useApi } from "@/api";
 import { dateTime } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { Table } from "@/ui";
 
 export default function ClusterLog() {
   return (
     <Table
-      title="Cluster log"
+      title={t`Cluster log`}
       query={useApi<Result<"/cluster/log">>("/cluster/log", { max: 500 }, { pollMs: 15_000 })}
-      empty="Nothing has been logged since the nodes started."
+      empty={t`Nothing has been logged since the nodes started.`}
       columns={[
-        { title: "Time", value: "time", render: ({ time }) => dateTime(time) },
-        { title: "Node", value: "node", secondary: true },
-        { title: "User", value: "user", secondary: true },
-        { title: "Message", value: "msg", wrap: true },
+        { title: t`Time`, value: "time", render: ({ time }) => dateTime(time) },
+        { title: t`Node`, value: "node", secondary: true },
+        { title: t`User`, value: "user", secondary: true },
+        { title: t`Message`, value: "msg", wrap: true },
       ]}
     />
   );

@@ -1,4 +1,5 @@
 import { get, type Row, url } from "@/api";
+import { c, t } from "@/lib/i18n";
 import { formatProperties } from "@/lib/properties";
 import { needs, onlineNodes } from "@/state";
 import { CrudTable, type Field, type Option } from "@/ui";
@@ -22,40 +23,40 @@ async function hostDevices(kind: Kind): Promise<Option[]> {
 }
 
 function MappingTable({ kind }: { kind: Kind }) {
-  const noun = `${kind.toUpperCase()} mapping`;
+  const noun = c("item").t`${kind.toUpperCase()} mapping`;
   const fields: Field[] = [
-    { name: "id", label: "Name", required: true },
-    { name: "description", label: "Comment" },
+    { name: "id", label: t`Name`, required: true },
+    { name: "description", label: t`Comment` },
     {
       name: "pick",
-      label: "Add a device",
-      placeholder: "Select…",
+      label: t`Add a device`,
+      placeholder: t`Select…`,
       wide: true,
       options: () => hostDevices(kind),
       onChange: ({ pick, map = [] }) => ({ pick: undefined, map: [map, pick].flat() }),
     },
     {
       name: "map",
-      label: "Devices",
+      label: t`Devices`,
       type: "lines",
       required: true,
-      hint: "A guest that uses the mapping can start on every node listed here.",
+      hint: t`A guest that uses the mapping can start on every node listed here.`,
     },
   ];
   return (
     <CrudTable<Row<"/cluster/mapping/pci">>
-      title={`${noun}s`}
+      title={t`${kind.toUpperCase()} mappings`}
       noun={noun}
       path={`/cluster/mapping/${kind}`}
       idKey="id"
       fields={fields}
       disabled={needs(`/mapping/${kind}`, "Mapping.Modify")}
       referredAs={`${kind}-mapping`}
-      removal={({ id }) => `Guests that use ${id} can no longer start.`}
+      removal={({ id }) => t`Guests that use ${id} can no longer start.`}
       columns={[
-        { title: "Name", value: "id" },
-        { title: "Devices", value: ({ map }) => map.join("\n"), wrap: true },
-        { title: "Comment", value: "description", secondary: true, wrap: true },
+        { title: t`Name`, value: "id" },
+        { title: t`Devices`, value: ({ map }) => map.join("\n"), wrap: true },
+        { title: t`Comment`, value: "description", secondary: true, wrap: true },
       ]}
     />
   );
@@ -63,30 +64,30 @@ function MappingTable({ kind }: { kind: Kind }) {
 
 function DirectoryTable() {
   const fields: Field[] = [
-    { name: "id", label: "Name", required: true, hint: "A guest mounts the directory by this name." },
-    { name: "description", label: "Comment" },
+    { name: "id", label: t`Name`, required: true, hint: t`A guest mounts the directory by this name.` },
+    { name: "description", label: t`Comment` },
     {
       name: "map",
-      label: "Directories",
+      label: t`Directories`,
       type: "lines",
       required: true,
-      hint: "One line for each node, such as node=n1,path=/srv/media",
+      hint: t`One line for each node, such as node=n1,path=/srv/media`,
     },
   ];
   return (
     <CrudTable<Row<"/cluster/mapping/dir">>
-      title="Directory mappings"
-      noun="directory mapping"
+      title={t`Directory mappings`}
+      noun={c("item").t`directory mapping`}
       path="/cluster/mapping/dir"
       idKey="id"
       fields={fields}
       disabled={needs("/mapping/dir", "Mapping.Modify")}
       referredAs="dir-mapping"
-      removal={({ id }) => `Guests that use ${id} can no longer start.`}
+      removal={({ id }) => t`Guests that use ${id} can no longer start.`}
       columns={[
-        { title: "Name", value: "id" },
-        { title: "Directories", value: ({ map }) => map.join("\n"), wrap: true },
-        { title: "Comment", value: "description", secondary: true, wrap: true },
+        { title: t`Name`, value: "id" },
+        { title: t`Directories`, value: ({ map }) => map.join("\n"), wrap: true },
+        { title: t`Comment`, value: "description", secondary: true, wrap: true },
       ]}
     />
   );

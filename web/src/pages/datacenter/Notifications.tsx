@@ -1,6 +1,7 @@
 import { Plus } from "lucide-preact";
 import { del, get, type Params, post, put, type Row, send, url, useApi } from "@/api";
 import { splitList } from "@/lib/format";
+import { c, t } from "@/lib/i18n";
 import { parseProperties } from "@/lib/properties";
 import { needs } from "@/state";
 import {
@@ -24,17 +25,17 @@ import {
 type Target = Row<"/cluster/notifications/targets">;
 
 const ROOT = "/cluster/notifications";
-const NAME: Field = { name: "name", label: "Name", required: true };
+const NAME: Field = { name: "name", label: t`Name`, required: true };
 const COMMON: Field[] = [
-  { name: "comment", label: "Comment", wide: true },
-  { name: "disable", label: "Disabled", type: "checkbox" },
+  { name: "comment", label: t`Comment`, wide: true },
+  { name: "disable", label: t`Disabled`, type: "checkbox" },
 ];
 const MAIL: Field[] = [
-  { name: "from-address", label: "Sender address" },
-  { name: "mailto", label: "Recipient addresses", type: "lines", hint: "One per line." },
+  { name: "from-address", label: t`Sender address` },
+  { name: "mailto", label: t`Recipient addresses`, type: "lines", hint: t`One per line.` },
   {
     name: "mailto-user",
-    label: "Recipient users",
+    label: t`Recipient users`,
     type: "multiselect",
     options: listOptions("/access/users", "userid"),
   },
@@ -43,11 +44,15 @@ const TYPES: Record<string, { label: string; fields: Field[] }> = {
   smtp: {
     label: "SMTP",
     fields: [
-      { name: "server", label: "Server", required: true },
-      { name: "mode", label: "Encryption", options: labelled({ tls: "TLS", starttls: "STARTTLS", insecure: "None" }) },
-      { name: "port", label: "Port", type: "number" },
-      { name: "username", label: "User name" },
-      { name: "password", label: "Password", type: "password" },
+      { name: "server", label: t`Server`, required: true },
+      {
+        name: "mode",
+        label: t`Encryption`,
+        options: labelled({ tls: "TLS", starttls: "STARTTLS", insecure: t`None` }),
+      },
+      { name: "port", label: t`Port`, type: "number" },
+      { name: "username", label: t`User name` },
+      { name: "password", label: t`Password`, type: "password" },
       ...MAIL,
     ],
   },
@@ -55,51 +60,56 @@ const TYPES: Record<string, { label: string; fields: Field[] }> = {
   gotify: {
     label: "Gotify",
     fields: [
-      { name: "server", label: "Server URL", required: true },
-      { name: "token", label: "Token", type: "password" },
+      { name: "server", label: t`Server URL`, required: true },
+      { name: "token", label: t`Token`, type: "password" },
     ],
   },
   webhook: {
-    label: "Webhook",
+    label: t`Webhook`,
     fields: [
-      { name: "method", label: "Method", required: true, options: labelled({ post: "POST", put: "PUT", get: "GET" }) },
+      { name: "method", label: t`Method`, required: true, options: labelled({ post: "POST", put: "PUT", get: "GET" }) },
       { name: "url", label: "URL", required: true, wide: true },
-      { name: "header", label: "Headers", type: "lines", hint: "One “Name: value” per line." },
+      { name: "header", label: t`Headers`, type: "lines", hint: t`One “Name: value” per line.` },
       {
         name: "body",
-        label: "Body",
+        label: t`Body`,
         type: "textarea",
-        hint: "May contain {{ title }}, {{ message }} and {{ secrets.NAME }}.",
+        hint: t`May contain {{ title }}, {{ message }} and {{ secrets.NAME }}.`,
       },
       {
         name: "secret",
-        label: "Secrets",
+        label: t`Secrets`,
         type: "lines",
         secret: true,
-        hint: "One “NAME: value” per line. A name alone keeps its value.",
+        hint: t`One “NAME: value” per line. A name alone keeps its value.`,
       },
     ],
   },
 };
 const MATCHER_FIELDS: Field[] = [
   NAME,
-  { name: "mode", label: "Match", options: labelled({ all: "All conditions", any: "Any condition" }) },
-  { name: "target", label: "Targets", type: "multiselect", options: listOptions(`${ROOT}/targets`, "name") },
-  { name: "match-severity", label: "Severities", type: "multiselect", options: ["info", "notice", "warning", "error"] },
-  { name: "match-field", label: "Fields", type: "lines", hint: "One per line, such as exact:type=fencing." },
+  { name: "mode", label: t`Match`, options: labelled({ all: t`All conditions`, any: t`Any condition` }) },
+  { name: "target", label: t`Targets`, type: "multiselect", options: listOptions(`${ROOT}/targets`, "name") },
+  {
+    name: "match-severity",
+    label: t`Severities`,
+    type: "multiselect",
+    options: ["info", "notice", "warning", "error"],
+  },
+  { name: "match-field", label: t`Fields`, type: "lines", hint: t`One per line, such as exact:type=fencing.` },
   {
     name: "match-calendar",
-    label: "Times",
+    label: t`Times`,
     type: "lines",
     advanced: true,
-    hint: "One per line, such as mon..fri 8-17.",
+    hint: t`One per line, such as mon..fri 8-17.`,
   },
-  { name: "invert-match", label: "Invert the match", type: "checkbox", advanced: true },
+  { name: "invert-match", label: t`Invert the match`, type: "checkbox", advanced: true },
   ...COMMON,
 ];
 const STATE_COLUMNS: Column<{ disable?: number; comment?: string }>[] = [
-  { title: "Status", render: ({ disable }) => <Status value={disable ? "disabled" : "enabled"} />, secondary: true },
-  { title: "Comment", value: "comment", secondary: true, wrap: true },
+  { title: t`Status`, render: ({ disable }) => <Status value={disable ? "disabled" : "enabled"} />, secondary: true },
+  { title: t`Comment`, value: "comment", secondary: true, wrap: true },
 ];
 
 // The API takes a webhook's body, headers and secrets in Base64.
@@ -141,8 +151,8 @@ const toUpdate = (values: Values, initial: Values) => toParams(updateParams(valu
 function addTarget(type: string) {
   const { label, fields } = TYPES[type];
   return openForm({
-    title: `Add ${label} target`,
-    submitLabel: "Add",
+    title: t`Add ${label} target`,
+    submitLabel: t`Add`,
     fields: [NAME, ...fields, ...COMMON],
     request: (values) => post(`${ROOT}/endpoints/${type}`, toParams(values)),
   });
@@ -152,26 +162,26 @@ function targetActions({ name, type }: Target, disabled?: string): Action[] {
   const path = ROOT + url`/endpoints/${type}/${name}`;
   const edit = () =>
     openForm({
-      title: `Edit target ${name}`,
+      title: t`Edit target ${name}`,
       fields: [...TYPES[type].fields, ...COMMON],
       load: async () => convertWebhook(await get(path), fromBase64, decodePair),
       request: (values, initial) => put(path, toUpdate(values, initial)),
     });
   return [
-    { label: "Edit", disabled, run: edit },
+    { label: t`Edit`, disabled, run: edit },
     {
-      label: "Send test",
+      label: t`Send test`,
       run: () =>
-        send(post(ROOT + url`/targets/${name}/test`)).then(() => toast(`A test notification was sent to ${name}.`)),
+        send(post(ROOT + url`/targets/${name}/test`)).then(() => toast(t`A test notification was sent to ${name}.`)),
     },
     {
-      label: "Remove",
+      label: t`Remove`,
       disabled,
       danger: true,
       run: () =>
         confirmAction(
-          `Remove target ${name}`,
-          withUsers("Its settings and credentials are deleted.", "notification-target", name),
+          t`Remove target ${name}`,
+          withUsers(t`Its settings and credentials are deleted.`, "notification-target", name),
           del(path),
         ),
     },
@@ -183,14 +193,14 @@ export default function Notifications() {
   return (
     <>
       <Table<Target>
-        title="Targets"
+        title={t`Targets`}
         rowKey={({ name }) => name}
-        empty="Add a target and a matcher to be notified of failures."
+        empty={t`Add a target and a matcher to be notified of failures.`}
         query={useApi(`${ROOT}/targets`)}
         actions={(target) => targetActions(target, disabled)}
         toolbar={
           <Menu
-            label="Add target"
+            label={t`Add target`}
             icon={Plus}
             primary
             actions={Object.entries(TYPES).map(([type, { label }]) => ({
@@ -201,24 +211,24 @@ export default function Notifications() {
           />
         }
         columns={[
-          { title: "Name", value: "name" },
-          { title: "Type", value: ({ type }) => TYPES[type]?.label },
+          { title: t`Name`, value: "name" },
+          { title: t`Type`, value: ({ type }) => TYPES[type]?.label },
           ...STATE_COLUMNS,
         ]}
       />
       <CrudTable<Row<"/cluster/notifications/matchers">>
-        title="Matchers"
-        noun="matcher"
+        title={t`Matchers`}
+        noun={c("item").t`matcher`}
         path={`${ROOT}/matchers`}
         idKey="name"
         disabled={disabled}
         fields={MATCHER_FIELDS}
         toCreate={toParams}
         toUpdate={toUpdate}
-        removal={() => "Notifications that no other matcher selects are no longer sent."}
+        removal={() => t`Notifications that no other matcher selects are no longer sent.`}
         columns={[
-          { title: "Name", value: "name" },
-          { title: "Targets", value: ({ target }) => target?.join(", ") },
+          { title: t`Name`, value: "name" },
+          { title: t`Targets`, value: ({ target }) => target?.join(", ") },
           ...STATE_COLUMNS,
         ]}
       />

@@ -1,30 +1,31 @@
 import { get, type Result } from "@/api";
 import { OptionsTable } from "@/components/OptionsTable";
+import { t } from "@/lib/i18n";
 import { tagStyle } from "@/state/tagStyle";
 import { type Field, labelled, TAG_LIST, Tags } from "@/ui";
 import { colorsError, TagColors } from "./TagColors";
 
-const SHAPES: Record<string, string> = { full: "Full tags", circle: "Circles", dense: "Thin bars", none: "Hidden" };
-const ORDERS = { alphabetical: "Alphabetical", config: "As entered" };
-const CASES = { 0: "Save in lower case", 1: "Case-sensitive" };
+const SHAPES: Record<string, string> = { full: t`Full tags`, circle: t`Circles`, dense: t`Thin bars`, none: t`Hidden` };
+const ORDERS = { alphabetical: t`Alphabetical`, config: t`As entered` };
+const CASES = { 0: t`Save in lower case`, 1: t`Case-sensitive` };
 
 const knownTags = async () => (await get<Result<"/cluster/options">>("/cluster/options"))["allowed-tags"];
 
 const FIELDS: Record<string, Partial<Field>> = {
   "registered-tags": { ...TAG_LIST, options: knownTags },
   "user-allow-list": { ...TAG_LIST, options: knownTags, hint: undefined },
-  shape: { options: labelled(SHAPES), placeholder: "Default (circles)", hint: undefined },
+  shape: { options: labelled(SHAPES), placeholder: t`Default (circles)`, hint: undefined },
   ordering: {
     options: labelled(ORDERS),
-    placeholder: "Default (shown sorted)",
-    hint: "Alphabetical also sorts tags when they are saved.",
+    placeholder: t`Default (shown sorted)`,
+    hint: t`Alphabetical also sorts tags when they are saved.`,
   },
   "case-sensitive": {
     type: undefined,
     implied: undefined,
     options: labelled(CASES),
-    placeholder: "Default (saved as entered)",
-    hint: "Colours and permissions ignore case unless tags are case-sensitive.",
+    placeholder: t`Default (saved as entered)`,
+    hint: t`Colours and permissions ignore case unless tags are case-sensitive.`,
     wide: true,
   },
   "color-map": {
@@ -32,16 +33,16 @@ const FIELDS: Record<string, Partial<Field>> = {
     options: knownTags,
     validate: colorsError,
     wide: true,
-    hint: "Other tags get a colour from their name.",
+    hint: t`Other tags get a colour from their name.`,
   },
 };
 
 function TagStyle() {
   const { shape, isSorted, isCaseSensitive, colors } = tagStyle.value;
-  const order = ORDERS[isSorted ? "alphabetical" : "config"].toLowerCase();
+  const order = ORDERS[isSorted ? "alphabetical" : "config"].toLocaleLowerCase();
   return (
     <>
-      {SHAPES[shape]} in the tree, {order}, {isCaseSensitive ? "case-sensitive" : "not case-sensitive"}
+      {t`${SHAPES[shape]} in the tree, ${order}, ${isCaseSensitive ? t`case-sensitive` : t`not case-sensitive`}`}
       <Tags tags={[...colors.keys()].join(";")} />
     </>
   );

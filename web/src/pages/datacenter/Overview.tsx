@@ -1,6 +1,7 @@
 import { useEffect, useRef, useState } from "preact/hooks";
 import { type ClusterNode, type Resource, type Storage, useQuery } from "@/api";
-import { bytes, duration, plural } from "@/lib/format";
+import { bytes, duration } from "@/lib/format";
+import { msgid, plural, t } from "@/lib/i18n";
 import { can, guests, link, nodes, storages } from "@/state";
 import { health, stateOf } from "@/state/health";
 import { type Column, ResourceLink, Stat, Table, Usage } from "@/ui";
@@ -36,29 +37,29 @@ function Protection() {
     ha_blocked_guests,
   } = summary;
   const gaps = [
-    backup_missing_guests && `${plural(backup_missing_guests, "guest")} without a backup`,
-    backup_unselected_guests && `${plural(backup_unselected_guests, "guest")} in no job`,
+    backup_missing_guests && t`${plural(backup_missing_guests, msgid`# guest`, `# guests`)} without a backup`,
+    backup_unselected_guests && t`${plural(backup_unselected_guests, msgid`# guest`, `# guests`)} in no job`,
   ].filter(Boolean);
   const limit = problems.find(({ kind }) => /^(no-quorum|ha-disarmed|no-failover-reserve)$/.test(kind))?.title;
   return (
     <>
       <Stat
-        label="Backup age"
-        value={<a href={link("datacenter", "backups")}>{backup_oldest_time ? age(backup_oldest_time) : "None"}</a>}
+        label={t`Backup age`}
+        value={<a href={link("datacenter", "backups")}>{backup_oldest_time ? age(backup_oldest_time) : t`None`}</a>}
         detail={
           backup_guests
-            ? gaps.join(", ") || `The oldest of ${plural(backup_guests, "guest")}`
-            : "No job selects a guest"
+            ? gaps.join(", ") || plural(backup_guests, msgid`The oldest of # guest`, `The oldest of # guests`)
+            : t`No job selects a guest`
         }
       />
       <Stat
-        label="Can fail over"
+        label={t`Can fail over`}
         value={
           <a href={link("datacenter", "ha")}>
-            {ha_guests ? `${ha_guests - ha_blocked_guests} of ${ha_guests}` : "None"}
+            {ha_guests ? t`${ha_guests - ha_blocked_guests} of ${ha_guests}` : t`None`}
           </a>
         }
-        detail={ha_guests ? (limit ?? "Guests under HA") : "No guest is under HA"}
+        detail={ha_guests ? (limit ?? t`Guests under HA`) : t`No guest is under HA`}
       />
     </>
   );
@@ -78,16 +79,20 @@ function Trends() {
 }
 
 function Capacity({ label, used, size }: { label: string; used: number; size: number }) {
-  return size ? <Stat label={label} fraction={used / size} detail={`${bytes(used)} of ${bytes(size)}`} /> : null;
+  return size ? <Stat label={label} fraction={used / size} detail={t`${bytes(used)} of ${bytes(size)}`} /> : null;
 }
 
 const NODE_COLUMNS: Column<ClusterNode>[] = [
-  { title: "Node", value: "node", render: renderLink },
-  { title: "Status", value: stateOf, render: (node) => <ResourceStatus resource={node} compact /> },
+  { title: t`Node`, value: "node", render: renderLink },
+  { title: t`Status`, value: stateOf, render: (node) => <ResourceStatus resource={node} compact /> },
   { title: "CPU", value: "cpu", render: ({ cpu }) => <Usage used={cpu} /> },
-  { title: "Memory", value: "mem", render: ({ mem, maxmem }) => <Usage used={mem} total={maxmem} /> },
-  { title: "Guests", value: ({ node }) => guests.value.filter((guest) => guest.node === node).length, secondary: true },
-  { title: "Uptime", value: "uptime", render: ({ uptime }) => duration(uptime), secondary: true },
+  { title: t`Memory`, value: "mem", render: ({ mem, maxmem }) => <Usage used={mem} total={maxmem} /> },
+  {
+    title: t`Guests`,
+    value: ({ node }) => guests.value.filter((guest) => guest.node === node).length,
+    secondary: true,
+  },
+  { title: t`Uptime`, value: "uptime", render: ({ uptime }) => duration(uptime), secondary: true },
 ];
 
 export default function Overview() {
@@ -102,45 +107,53 @@ export default function Overview() {
       <FirstSteps />
       <div class="stats overview">
         <Stat
-          label="Guests running"
-          value={`${running.length} of ${guests.value.length}`}
-          detail={`${plural(vms, "VM")}, ${plural(guests.value.length - vms, "container")}`}
+          label={t`Guests running`}
+          value={t`${running.length} of ${guests.value.length}`}
+          detail={`${plural(vms, msgid`# VM`, `# VMs`)}, ${plural(guests.value.length - vms, msgid`# container`, `# containers`)}`}
         />
         {cpus > 0 && (
           <Stat
             label="CPU"
             fraction={total(online, ({ cpu = 0, maxcpu = 0 }) => cpu * maxcpu) / cpus}
-            detail={`${plural(cpus, "CPU")} in ${plural(online.length, "node")}`}
+            detail={plural(
+              online.length,
+              msgid`${plural(cpus, msgid`# CPU`, `# CPUs`)} in # node`,
+              `${plural(cpus, msgid`# CPU`, `# CPUs`)} in # nodes`,
+            )}
           />
         )}
-        <Capacity label="Memory" used={total(online, (node) => node.mem)} size={total(online, (node) => node.maxmem)} />
         <Capacity
-          label="Storage"
+          label={t`Memory`}
+          used={total(online, (node) => node.mem)}
+          size={total(online, (node) => node.maxmem)}
+        />
+        <Capacity
+          label={t`Storage`}
           used={total(stores, (entry) => entry.disk)}
           size={total(stores, (entry) => entry.maxdisk)}
         />
         <Protection />
       </div>
-      <Table title="Nodes" query={{ data: nodes.value }} columns={NODE_COLUMNS} />
+      <Table title={t`Nodes`} query={{ data: nodes.value }} columns={NODE_COLUMNS} />
       <div class="columns">
         <Table
-          title="Busiest guests"
-          empty="No guest is running."
+          title={t`Busiest guests`}
+          empty={t`No guest is running.`}
           query={{ data: running.sort((a, b) => (b.cpu ?? 0) - (a.cpu ?? 0)).slice(0, TOP) }}
           columns={[
-            { title: "Guest", render: renderLink },
-            { title: "Node", value: "node" },
+            { title: t`Guest`, render: renderLink },
+            { title: t`Node`, value: "node" },
             { title: "CPU", render: ({ cpu }) => <Usage used={cpu} /> },
           ]}
         />
         {stores.length > 0 && (
           <Table
-            title="Fullest storages"
+            title={t`Fullest storages`}
             query={{ data: stores.sort((a, b) => fullness(b) - fullness(a)).slice(0, TOP) }}
             columns={[
-              { title: "Storage", render: renderLink },
-              { title: "Node", value: location },
-              { title: "Used", render: (entry) => <Usage used={fullness(entry)} /> },
+              { title: t`Storage`, render: renderLink },
+              { title: t`Node`, value: location },
+              { title: t`Used`, render: (entry) => <Usage used={fullness(entry)} /> },
             ]}
           />
         )}

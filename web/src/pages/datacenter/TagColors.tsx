@@ -1,6 +1,8 @@
 /** A form control for `color-map`, such as `prod:cc0000;test:003366:ffffff`. */
+
 import { Plus, X } from "lucide-preact";
 import { useLayoutEffect, useRef } from "preact/hooks";
+import { t } from "@/lib/i18n";
 import { isColor } from "@/state/tagStyle";
 import { Button, isChecked, readableOn, tagColors, tagError, type Values } from "@/ui";
 import { Options } from "@/ui/controls";
@@ -32,10 +34,10 @@ export function colorsError(value: unknown, values: Values): string | undefined 
   const seen = new Set<string>();
   for (const { tag, background, text = background } of colorEntries(value)) {
     const name = isChecked(values["case-sensitive"]) ? tag : tag.toLowerCase();
-    const error = tag ? tagError(tag) : "Enter a tag for each colour, or remove its row.";
+    const error = tag ? tagError(tag) : t`Enter a tag for each colour, or remove its row.`;
     if (error) return error;
-    if (seen.has(name)) return `“${tag}” is listed twice. Remove one.`;
-    if (!isColor(background) || !isColor(text)) return `“${tag}” has an invalid colour. Choose it again.`;
+    if (seen.has(name)) return t`“${tag}” is listed twice. Remove one.`;
+    if (!isColor(background) || !isColor(text)) return t`“${tag}” has an invalid colour. Choose it again.`;
     seen.add(name);
   }
 }
@@ -63,12 +65,12 @@ export function TagColors(props: ControlProps) {
   function renderEntry(entry: Entry, at: number) {
     const { tag, background, text } = entry;
     const change = (parts: Partial<Entry>) => save(entries.with(at, { ...entry, ...parts }));
-    const name = tag || `tag ${at + 1}`;
+    const name = tag || t`tag ${at + 1}`;
     return (
       <li key={at}>
         <input
-          aria-label={`Tag ${at + 1}`}
-          placeholder="Tag"
+          aria-label={t`Tag ${at + 1}`}
+          placeholder={t`Tag`}
           list={`${props.id}-list`}
           autocomplete="off"
           autocapitalize="off"
@@ -79,22 +81,22 @@ export function TagColors(props: ControlProps) {
         <span class="tag" style={tagColors(tag, [background, text])} aria-hidden>
           Aa
         </span>
-        <Picker label={`Background of ${name}`} hex={background} onPick={(hex) => change({ background: hex })} />
+        <Picker label={t`Background of ${name}`} hex={background} onPick={(hex) => change({ background: hex })} />
         <label>
           <input
             type="checkbox"
-            aria-label={`Automatic text colour of ${name}`}
+            aria-label={t`Automatic text colour of ${name}`}
             checked={!text}
             onChange={() => change({ text: text ? undefined : readableOn(background) })}
           />
-          Automatic text
+          {t`Automatic text`}
         </label>
         <Picker
-          label={`Text colour of ${name}`}
+          label={t`Text colour of ${name}`}
           hex={text ?? readableOn(background)}
           onPick={(hex) => change({ text: hex })}
         />
-        <Button label={`Remove ${name}`} icon={X} iconOnly run={() => save(entries.toSpliced(at, 1))} />
+        <Button label={t`Remove ${name}`} icon={X} iconOnly run={() => save(entries.toSpliced(at, 1))} />
       </li>
     );
   }
@@ -103,7 +105,7 @@ export function TagColors(props: ControlProps) {
   return (
     <fieldset {...group(props)} class="tag-colors">
       {entries.length > 0 && <ul ref={list}>{entries.map(renderEntry)}</ul>}
-      <Button label="Add colour" icon={Plus} run={() => save([...entries, added])} />
+      <Button label={t`Add colour`} icon={Plus} run={() => save([...entries, added])} />
       <datalist id={`${props.id}-list`}>
         <Options choices={props.choices.filter(({ value }) => !entries.some(({ tag }) => tag === value))} />
       </datalist>

@@ -1,8 +1,9 @@
 import { type Graph, Graphs } from "@/components/Graphs";
+import { t } from "@/lib/i18n";
 
 const GRAPHS: Graph[] = [
-  { title: "CPU", unit: "fraction", series: { cpu: "Used" } },
-  { title: "Memory", unit: "bytes", series: { memused: "Used", memtotal: "Total" } },
+  { title: "CPU", unit: "fraction", series: { cpu: t`Used` } },
+  { title: t`Memory`, unit: "bytes", series: { memused: t`Used`, memtotal: t`Total` } },
 ];
 
 /** A module of its own, so that the chart library is not part of the first load. */

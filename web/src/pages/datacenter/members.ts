@@ -1,6 +1,7 @@
 /** Dialogs that rename, readdress or remove a cluster member. */
+
 import { del, put, url } from "@/api";
-import { plural } from "@/lib/format";
+import { msgid, plural, t } from "@/lib/i18n";
 import { guests, needsRoot } from "@/state";
 import { type Action, openForm, withUsers } from "@/ui";
 
@@ -15,18 +16,18 @@ const memberPath = (name: string) => url`/cluster/config/nodes/${name}`;
 
 const rename = ({ name }: Member) =>
   openForm({
-    title: `Rename ${name}`,
-    submitLabel: "Rename",
-    intro: "Guests keep running. Permissions, storages, HA rules and jobs get the new name too.",
-    fields: [{ name: "new-name", label: "New name", required: true, hint: "Letters, digits and hyphens." }],
+    title: t`Rename ${name}`,
+    submitLabel: t`Rename`,
+    intro: t`Guests keep running. Permissions, storages, HA rules and jobs get the new name too.`,
+    fields: [{ name: "new-name", label: t`New name`, required: true, hint: t`Letters, digits and hyphens.` }],
     request: (values) => put(`${memberPath(name)}/name`, values),
   });
 
 const readdress = ({ name, ip }: Member) =>
   openForm({
-    title: `Change the address of ${name}`,
+    title: t`Change the address of ${name}`,
     fields: [
-      { name: "address", label: "Address", required: true, default: ip, hint: "The host must already have it." },
+      { name: "address", label: t`Address`, required: true, default: ip, hint: t`The host must already have it.` },
     ],
     request: (values) => put(`${memberPath(name)}/address`, values),
   });
@@ -37,16 +38,22 @@ function remove({ name, online }: Member) {
     owned
       .slice(0, 10)
       .map(({ vmid }) => vmid)
-      .join(", ") + (owned.length > 10 ? " and others" : "");
+      .join(", ") + (owned.length > 10 ? ` ${t`and others`}` : "");
   return openForm({
-    title: `Remove ${name} from the cluster`,
-    submitLabel: "Remove",
+    title: t`Remove ${name} from the cluster`,
+    submitLabel: t`Remove`,
     danger: true,
     intro: withUsers(
       [
-        `${name} loses its certificate, and needs a new join token to come back.`,
-        online ? "It is still online." : "",
-        owned.length ? `It owns ${plural(owned.length, "guest")} (${ids}), which can no longer be managed there.` : "",
+        t`${name} loses its certificate, and needs a new join token to come back.`,
+        online ? t`It is still online.` : "",
+        owned.length
+          ? plural(
+              owned.length,
+              msgid`It owns # guest (${ids}), which can no longer be managed there.`,
+              `It owns # guests (${ids}), which can no longer be managed there.`,
+            )
+          : "",
       ].join(" "),
       "node",
       name,
@@ -54,13 +61,13 @@ function remove({ name, online }: Member) {
     fields: [
       {
         name: "typed",
-        label: `Type ${name} to confirm`,
+        label: t`Type ${name} to confirm`,
         required: true,
-        validate: (value) => value !== name && `Type ${name}.`,
+        validate: (value) => value !== name && t`Type ${name}.`,
       },
       {
         name: "force",
-        label: "Remove it although it is online or owns guests",
+        label: t`Remove it although it is online or owns guests`,
         type: "checkbox",
         wide: true,
         when: () => online || owned.length,
@@ -72,14 +79,14 @@ function remove({ name, online }: Member) {
 
 export function memberActions(member: Member): Action[] {
   const disabled = needsRoot();
-  const offline = !member.online && `${member.name} is offline`;
+  const offline = !member.online && t`${member.name} is offline`;
   return [
-    { label: "Rename", disabled: disabled || offline, run: () => rename(member) },
-    { label: "Change address", disabled: disabled || offline, run: () => readdress(member) },
+    { label: t`Rename`, disabled: disabled || offline, run: () => rename(member) },
+    { label: t`Change address`, disabled: disabled || offline, run: () => readdress(member) },
     {
-      label: "Remove",
+      label: t`Remove`,
       danger: true,
-      disabled: disabled || (Boolean(member.local) && "You are connected to this node. Log in on another one."),
+      disabled: disabled || (Boolean(member.local) && t`You are connected to this node. Log in on another one.`),
       run: () => remove(member),
     },
   ];

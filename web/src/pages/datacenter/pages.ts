@@ -1,4 +1,5 @@
 import { Bell, Gauge, ListChecks, Logs, ScrollText, Settings, Usb, Waypoints } from "lucide-preact";
+import { t } from "@/lib/i18n";
 import type { Pages } from "@/pages/registry";
 import { can } from "@/state";
 
@@ -6,12 +7,12 @@ const visible = () => can("/", "Sys.Audit");
 
 export const pages: Pages = {
   datacenter: [
-    { id: "summary", title: "Overview", icon: Gauge, order: 10, load: () => import("./Overview") },
-    { id: "cluster", title: "Cluster", icon: Waypoints, order: 20, visible, load: () => import("./Cluster") },
-    { id: "options", title: "Options", icon: Settings, order: 22, visible, load: () => import("./Options") },
+    { id: "summary", title: t`Overview`, icon: Gauge, order: 10, load: () => import("./Overview") },
+    { id: "cluster", title: t`Cluster`, icon: Waypoints, order: 20, visible, load: () => import("./Cluster") },
+    { id: "options", title: t`Options`, icon: Settings, order: 22, visible, load: () => import("./Options") },
     {
       id: "mappings",
-      title: "Device mappings",
+      title: t`Device mappings`,
       icon: Usb,
       order: 62,
       visible: () => can("/mapping", "Mapping.Audit", "Mapping.Modify"),
@@ -19,31 +20,31 @@ export const pages: Pages = {
     },
     {
       id: "notifications",
-      title: "Notifications",
+      title: t`Notifications`,
       icon: Bell,
       order: 65,
       visible: () => can("/mapping/notifications", "Mapping.Audit", "Mapping.Modify"),
       load: () => import("./Notifications"),
     },
-    { id: "tasks", title: "Tasks", icon: ListChecks, order: 80, group: "Activity", load: () => import("./Tasks") },
+    { id: "tasks", title: t`Tasks`, icon: ListChecks, order: 80, group: t`Activity`, load: () => import("./Tasks") },
     {
       id: "log",
-      title: "Cluster log",
+      title: t`Cluster log`,
       icon: Logs,
       order: 83,
-      group: "Activity",
+      group: t`Activity`,
       visible,
       load: () => import("./ClusterLog"),
     },
     {
       id: "audit",
-      title: "Audit log",
+      title: t`Audit log`,
       icon: ScrollText,
       order: 84,
-      group: "Activity",
+      group: t`Activity`,
       visible,
       load: () => import("./Audit"),
     },
   ],
-  node: [{ id: "tasks", title: "Tasks", icon: ListChecks, order: 80, load: () => import("./Tasks") }],
+  node: [{ id: "tasks", title: t`Tasks`, icon: ListChecks, order: 80, load: () => import("./Tasks") }],
 };

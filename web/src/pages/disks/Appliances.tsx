@@ -1,5 +1,6 @@
 import { get, post, type Result, type Storage, url, useApi } from "@/api";
 import { bytes } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { storagePath } from "@/state";
 import { bridgeOptions, openForm, storageOptions, Table } from "@/ui";
 
@@ -18,19 +19,19 @@ async function importAppliance(storage: Storage, volume: string) {
     notes,
   } = await get<Metadata>(`${storagePath(storage)}/import-metadata`, { volume });
   openForm({
-    title: `Import ${volume}`,
-    intro: notes.length > 0 && `Note: ${notes.join("; ")}.`,
-    submitLabel: "Import",
+    title: t`Import ${volume}`,
+    intro: notes.length > 0 && t`Note: ${notes.join("; ")}.`,
+    submitLabel: t`Import`,
     initial: { ...settings, vmid: await get("/cluster/nextid") },
     fields: [
       { name: "vmid", label: "ID", type: "number", required: true, min: 100 },
-      { name: "name", label: "Name" },
-      { name: "cores", label: "Cores", type: "number", min: 1 },
-      { name: "memory", label: "Memory (MiB)", type: "number", min: 16 },
-      { name: "target", label: "Storage", required: true, options: storageOptions(storage.node, "images") },
+      { name: "name", label: t`Name` },
+      { name: "cores", label: t`Cores`, type: "number", min: 1 },
+      { name: "memory", label: t`Memory (MiB)`, type: "number", min: 16 },
+      { name: "target", label: t`Storage`, required: true, options: storageOptions(storage.node, "images") },
       {
         name: "bridge",
-        label: "Bridge",
+        label: t`Bridge`,
         required: true,
         options: () => bridgeOptions(storage.node),
         when: () => net.net0,
@@ -55,15 +56,15 @@ export default function Appliances({ storage }: { storage: Storage }) {
   });
   return (
     <Table
-      title="Appliances"
+      title={t`Appliances`}
       rowKey={({ volid }) => volid}
-      empty="Upload an OVA file under Disk images to import it as a VM."
+      empty={t`Upload an OVA file under Disk images to import it as a VM.`}
       query={{ data: data?.filter(({ format }) => format === "ova" || format === "ovf"), error }}
       columns={[
-        { title: "Volume", value: "volid" },
-        { title: "Size", value: "size", render: (row) => bytes(row.size) },
+        { title: t`Volume`, value: "volid" },
+        { title: t`Size`, value: "size", render: (row) => bytes(row.size) },
       ]}
-      actions={({ volid }) => [{ label: "Import", run: () => importAppliance(storage, volid) }]}
+      actions={({ volid }) => [{ label: t`Import`, run: () => importAppliance(storage, volid) }]}
     />
   );
 }

@@ -1,5 +1,6 @@
 import { get, post, type Result, type Row, url, useApi } from "@/api";
 import { bytes } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { STORAGE_NAME } from "@/pages/storage/pickers";
 import { needs } from "@/state";
 import { labelled, openForm, showDialog, Table } from "@/ui";
@@ -7,31 +8,31 @@ import { labelled, openForm, showDialog, Table } from "@/ui";
 type Disk = Row<"/nodes/{node}/disks/list">;
 
 function createStorage(node: string, { devpath }: Disk, unused: string[]) {
-  const types = { lvmthin: "LVM-thin", lvm: "LVM", directory: "Directory", zfs: "ZFS" };
+  const types = { lvmthin: "LVM-thin", lvm: "LVM", directory: t`Directory`, zfs: "ZFS" };
   openForm({
-    title: `Create a storage on ${devpath}`,
-    intro: "The disk is formatted. A disk that holds data is refused.",
-    submitLabel: "Create",
+    title: t`Create a storage on ${devpath}`,
+    intro: t`The disk is formatted. A disk that holds data is refused.`,
+    submitLabel: t`Create`,
     fields: [
-      { name: "name", label: "Name", required: true, ...STORAGE_NAME },
-      { name: "type", label: "Type", options: labelled(types), default: "lvmthin", required: true },
+      { name: "name", label: t`Name`, required: true, ...STORAGE_NAME },
+      { name: "type", label: t`Type`, options: labelled(types), default: "lvmthin", required: true },
       {
         name: "filesystem",
-        label: "File system",
+        label: t`File system`,
         options: ["ext4", "xfs"],
         default: "ext4",
         when: ({ type }) => type === "directory",
       },
       {
         name: "raidlevel",
-        label: "Layout",
+        label: t`Layout`,
         options: ["single", "mirror", "raid10", "raidz", "raidz2", "raidz3"],
         default: "single",
         when: ({ type }) => type === "zfs",
       },
       {
         name: "devices",
-        label: "Disks",
+        label: t`Disks`,
         type: "multiselect",
         options: unused,
         default: devpath,
@@ -49,36 +50,36 @@ function createStorage(node: string, { devpath }: Disk, unused: string[]) {
 
 async function showSmart(node: string, disk: string) {
   const report = await get<Result<"/nodes/{node}/disks/smart">>(url`/nodes/${node}/disks/smart`, { disk });
-  showDialog(`SMART report of ${disk}`, <pre class="log">{report.text}</pre>, true);
+  showDialog(t`SMART report of ${disk}`, <pre class="log">{report.text}</pre>, true);
 }
 
-const TYPES: Record<string, string> = { hdd: "Hard disk", ssd: "SSD", nvme: "NVMe", partition: "Partition" };
+const TYPES: Record<string, string> = { hdd: t`Hard disk`, ssd: "SSD", nvme: "NVMe", partition: t`Partition` };
 // Other usages are names, such as ext4, and keep their spelling.
-const USAGES: Record<string, string> = { partitions: "Partitions", mounted: "Mounted" };
-const HEALTH: Record<string, string> = { PASSED: "Passed", FAILED: "Failed", UNKNOWN: "Not reported" };
+const USAGES: Record<string, string> = { partitions: t`Partitions`, mounted: t`Mounted` };
+const HEALTH: Record<string, string> = { PASSED: t`Passed`, FAILED: t`Failed`, UNKNOWN: t`Not reported` };
 
 export default function Disks({ node }: { node: string }) {
   const query = useApi<Disk[]>(url`/nodes/${node}/disks/list`, { "include-partitions": 1 });
   const unused = (query.data ?? []).filter((disk) => !disk.used).map((disk) => disk.devpath);
   return (
     <Table
-      title="Disks"
+      title={t`Disks`}
       rowKey={({ devpath }) => devpath}
       query={query}
       columns={[
-        { title: "Device", value: "devpath" },
-        { title: "Type", value: ({ type = "" }) => TYPES[type] ?? type, secondary: true },
-        { title: "Size", value: "size", render: (disk) => bytes(disk.size) },
-        { title: "Usage", value: ({ used }) => (used ? (USAGES[used] ?? used) : "Unused") },
-        { title: "Health", value: (disk) => (disk.parent ? "" : (HEALTH[disk.health ?? ""] ?? disk.health)) },
-        { title: "Model", value: "model", secondary: true },
-        { title: "Serial", value: "serial", secondary: true },
+        { title: t`Device`, value: "devpath" },
+        { title: t`Type`, value: ({ type = "" }) => TYPES[type] ?? type, secondary: true },
+        { title: t`Size`, value: "size", render: (disk) => bytes(disk.size) },
+        { title: t`Usage`, value: ({ used }) => (used ? (USAGES[used] ?? used) : t`Unused`) },
+        { title: t`Health`, value: (disk) => (disk.parent ? "" : (HEALTH[disk.health ?? ""] ?? disk.health)) },
+        { title: t`Model`, value: "model", secondary: true },
+        { title: t`Serial`, value: "serial", secondary: true },
       ]}
       actions={(disk) => [
         { label: "SMART", disabled: needs("/", "Sys.Audit"), run: () => showSmart(node, disk.parent ?? disk.devpath) },
         {
-          label: "Create storage",
-          disabled: disk.used ? "The disk is in use." : needs("/", "Sys.Modify"),
+          label: t`Create storage`,
+          disabled: disk.used ? t`The disk is in use.` : needs("/", "Sys.Modify"),
           run: () => createStorage(node, disk, unused),
         },
       ]}

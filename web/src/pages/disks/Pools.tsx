@@ -1,5 +1,6 @@
 import { type Result, type Row, url, useApi } from "@/api";
 import { bytes } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { Table } from "@/ui";
 
 export default function Pools({ node }: { node: string }) {
@@ -10,49 +11,49 @@ export default function Pools({ node }: { node: string }) {
   return (
     <>
       <Table
-        title="Volume groups"
-        empty="This node has no volume group. Create one from an unused disk under Disks."
+        title={t`Volume groups`}
+        empty={t`This node has no volume group. Create one from an unused disk under Disks.`}
         query={{ ...groups, data: groups.data?.children }}
         columns={[
-          { title: "Name", value: "name" },
-          { title: "Disks", value: (group) => group.children.map((disk) => disk.name).join(", "), secondary: true },
-          { title: "Size", value: "size", render: (group) => bytes(group.size) },
-          { title: "Free", value: "free", render: (group) => bytes(group.free) },
+          { title: t`Name`, value: "name" },
+          { title: t`Disks`, value: (group) => group.children.map((disk) => disk.name).join(", "), secondary: true },
+          { title: t`Size`, value: "size", render: (group) => bytes(group.size) },
+          { title: t`Free`, value: "free", render: (group) => bytes(group.free) },
         ]}
       />
       <Table
-        title="Thin pools"
-        empty="This node has no thin pool. Create one from an unused disk under Disks."
+        title={t`Thin pools`}
+        empty={t`This node has no thin pool. Create one from an unused disk under Disks.`}
         query={thin}
         columns={[
-          { title: "Name", value: (pool) => `${pool.vg}/${pool.lv}` },
-          { title: "Data", value: "used", render: (pool) => `${bytes(pool.used)} of ${bytes(pool.lv_size)}` },
+          { title: t`Name`, value: (pool) => `${pool.vg}/${pool.lv}` },
+          { title: t`Data`, value: "used", render: (pool) => t`${bytes(pool.used)} of ${bytes(pool.lv_size)}` },
           {
-            title: "Metadata",
+            title: t`Metadata`,
             value: "metadata_used",
-            render: (pool) => `${bytes(pool.metadata_used)} of ${bytes(pool.metadata_size)}`,
+            render: (pool) => t`${bytes(pool.metadata_used)} of ${bytes(pool.metadata_size)}`,
           },
         ]}
       />
       <Table
-        title="ZFS pools"
-        empty="This node has no ZFS pool. Create one from an unused disk under Disks."
+        title={t`ZFS pools`}
+        empty={t`This node has no ZFS pool. Create one from an unused disk under Disks.`}
         query={zfs}
         columns={[
-          { title: "Name", value: "name" },
-          { title: "Health", value: "health" },
-          { title: "Size", value: "size", render: (pool) => bytes(pool.size) },
-          { title: "Free", value: "free", render: (pool) => bytes(pool.free) },
+          { title: t`Name`, value: "name" },
+          { title: t`Health`, value: "health" },
+          { title: t`Size`, value: "size", render: (pool) => bytes(pool.size) },
+          { title: t`Free`, value: "free", render: (pool) => bytes(pool.free) },
         ]}
       />
       <Table
-        title="Directories"
-        empty="This node has no directory on a disk of its own. Create one from an unused disk under Disks."
+        title={t`Directories`}
+        empty={t`This node has no directory on a disk of its own. Create one from an unused disk under Disks.`}
         query={directories}
         columns={[
-          { title: "Path", value: "path" },
-          { title: "Device", value: "device", secondary: true },
-          { title: "File system", value: "type" },
+          { title: t`Path`, value: "path" },
+          { title: t`Device`, value: "device", secondary: true },
+          { title: t`File system`, value: "type" },
         ]}
       />
     </>

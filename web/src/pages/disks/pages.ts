@@ -1,4 +1,5 @@
 import { HardDrive, Layers, PackageOpen, SearchX } from "lucide-preact";
+import { t } from "@/lib/i18n";
 import type { Pages } from "@/pages/registry";
 import { can } from "@/state";
 
@@ -6,7 +7,7 @@ export const pages: Pages = {
   node: [
     {
       id: "disks",
-      title: "Disks",
+      title: t`Disks`,
       icon: HardDrive,
       order: 41,
       visible: ({ node }) => can(`/nodes/${node}`, "Sys.Audit"),
@@ -14,7 +15,7 @@ export const pages: Pages = {
     },
     {
       id: "pools",
-      title: "Disk pools",
+      title: t`Disk pools`,
       icon: Layers,
       order: 42,
       visible: () => can("/", "Sys.Audit"),
@@ -24,7 +25,7 @@ export const pages: Pages = {
   storage: [
     {
       id: "appliances",
-      title: "Appliances",
+      title: t`Appliances`,
       icon: PackageOpen,
       order: 41,
       visible: ({ storage }) => /import/.test(storage.content ?? ""),
@@ -32,7 +33,7 @@ export const pages: Pages = {
     },
     {
       id: "orphans",
-      title: "Orphaned disks",
+      title: t`Orphaned disks`,
       icon: SearchX,
       order: 42,
       visible: ({ storage }) =>

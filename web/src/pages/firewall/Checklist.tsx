@@ -1,4 +1,5 @@
 import { type Guest, put, send, useApi } from "@/api";
+import { t } from "@/lib/i18n";
 import { parseProperties } from "@/lib/properties";
 import { can, guestPath, link, needs } from "@/state";
 import { Badge, Card, isChecked, openForm, type Values } from "@/ui";
@@ -13,14 +14,14 @@ export const nicsOf = (config: Values = {}) =>
     .sort();
 
 function setDatacenter(enable: boolean) {
-  const label = enable ? "Enable" : "Disable";
+  const label = enable ? t`Enable` : t`Disable`;
   return openForm({
-    title: `${label} the datacenter firewall`,
+    title: enable ? t`Enable the datacenter firewall` : t`Disable the datacenter firewall`,
     submitLabel: label,
     danger: true,
     intro: enable
-      ? `The firewalls of all nodes and guests start to filter. The change is rolled back unless you keep it within ${ROLLBACK_SECONDS} seconds.`
-      : "The firewalls of all nodes and guests stop filtering.",
+      ? t`The firewalls of all nodes and guests start to filter. The change is rolled back unless you keep it within ${ROLLBACK_SECONDS} seconds.`
+      : t`The firewalls of all nodes and guests stop filtering.`,
     request: () => put(CLUSTER_OPTIONS, { enable, rollback: enable ? ROLLBACK_SECONDS : undefined }),
   });
 }
@@ -40,47 +41,49 @@ export function Checklist({ guest, target, status }: { guest: Guest; target: Tar
       .filter((part) => !part.startsWith("firewall="));
     return send(put(configPath, { [key]: [...others, `firewall=${Number(on)}`].join(","), digest: config?.digest }));
   }
-  const state = status.active ? <Badge tone="ok">Filtering</Badge> : <Badge tone="warning">Not filtering</Badge>;
+  const state = status.active ? (
+    <Badge tone="ok">{t`Filtering`}</Badge>
+  ) : (
+    <Badge tone="warning">{t`Not filtering`}</Badge>
+  );
   return (
-    <Card title="Status" toolbar={state}>
-      <p class="muted">The rules apply only when all three are on.</p>
+    <Card title={t`Status`} toolbar={state}>
+      <p class="muted">{t`The rules apply only when all three are on.`}</p>
       <ol class="switches">
         <li>
           <Switch
-            label="Datacenter firewall"
+            label={t`Datacenter firewall`}
             on={Boolean(status.datacenter)}
             disabled={needs("/", "Sys.Modify")}
             set={setDatacenter}
           />
           <small>
-            For all nodes and guests.{" "}
-            {can("/", "Sys.Audit") && (
-              <a class="fix" href={link("datacenter", "firewall")}>
-                Show its rules
-              </a>
-            )}
+            {t`For all nodes and guests.`}{" "}
+            {can("/", "Sys.Audit") && <a class="fix" href={link("datacenter", "firewall")}>{t`Show its rules`}</a>}
           </small>
         </li>
         <li>
           <Switch
-            label="Guest firewall"
+            label={t`Guest firewall`}
             on={Boolean(options.enable)}
             disabled={target.disabled}
             set={(enable) => send(put(`${target.base}/options`, { enable, digest: options.digest }))}
           />
-          <small>Incoming connections that match no rule: {String(options.policy_in)}.</small>
+          <small>{t`Incoming connections that match no rule: ${String(options.policy_in)}.`}</small>
         </li>
         <li>
           {nics.map((key) => (
             <Switch
               key={key}
-              label={`Filter ${key} (${parseProperties(config[key]).bridge ?? "no bridge"})`}
+              label={t`Filter ${key} (${parseProperties(config[key]).bridge ?? t`no bridge`})`}
               on={isFiltered(key)}
               disabled={needs(`/vms/${guest.vmid}`, "VM.Config.Network")}
               set={(on) => setNic(key, on)}
             />
           ))}
-          <small>{nics.length ? "Each network device has its own switch." : "The guest has no network device."}</small>
+          <small>
+            {nics.length ? t`Each network device has its own switch.` : t`The guest has no network device.`}
+          </small>
         </li>
       </ol>
     </Card>

@@ -1,6 +1,7 @@
 import { useState } from "preact/hooks";
 import { type Guest, get, put, type Result, url, useApi } from "@/api";
 import { yesNo } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { parseProperties } from "@/lib/properties";
 import { can, guestPath, needs } from "@/state";
 import {
@@ -22,10 +23,10 @@ import { Rules } from "./Rules";
 import { Aliases, IpSets, SecurityGroups } from "./Sections";
 
 function optionText(name: string, value: unknown): unknown {
-  if (value === undefined) return "Default";
+  if (value === undefined) return t`Default`;
   if (name !== "log_ratelimit") return LOG_LABELS[String(value)] ?? value;
   const { enable = "1", rate = "1/second", burst = "5" } = parseProperties(value, "enable");
-  return isChecked(enable) ? `${rate.replace("/", " per ")}, in bursts of ${burst}` : "No limit";
+  return isChecked(enable) ? t`${rate.replace("/", ` ${t`per`} `)}, in bursts of ${burst}` : t`No limit`;
 }
 
 interface Props {
@@ -62,7 +63,7 @@ export default function Firewall(props: Props) {
     level,
     base,
     extra: isOfNodes(level) && status?.active ? { rollback: ROLLBACK_SECONDS } : {},
-    disabled: status?.unconfirmed ? "Keep or revert the last change first." : denied,
+    disabled: status?.unconfirmed ? t`Keep or revert the last change first.` : denied,
     hidden: status?.hidden,
     interfaces: interfaceOptions(props),
   };
@@ -74,7 +75,7 @@ export default function Firewall(props: Props) {
       {props.guest && status && <Checklist guest={props.guest} target={target} status={status} />}
       {problems?.map((problem) => (
         <Notice key={problem} tone="warning">
-          {problem === inactive ? `Not filtering: ${problem}.` : problem}
+          {problem === inactive ? t`Not filtering: ${problem}.` : problem}
         </Notice>
       ))}
       <Rules target={target} />
@@ -96,7 +97,7 @@ function Options({ target }: { target: Target }) {
   const rollback = (values: Values) => (isOfNodes(target.level) && values.enable ? ROLLBACK_SECONDS : undefined);
   const edit = () =>
     openForm({
-      title: "Edit firewall options",
+      title: t`Edit firewall options`,
       fields,
       load: () => get(path),
       request: (values, initial) => put(path, { ...updateParams(values, initial), rollback: rollback(values) }),
@@ -107,7 +108,10 @@ function Options({ target }: { target: Target }) {
       type === "checkbox" ? yesNo(options[name]) : optionText(name, options[name]),
     ]);
   return (
-    <Card title="Options" toolbar={query.data && <Button label="Edit options" disabled={target.disabled} run={edit} />}>
+    <Card
+      title={t`Options`}
+      toolbar={query.data && <Button label={t`Edit options`} disabled={target.disabled} run={edit} />}
+    >
       <Loaded query={query}>{(options) => <Facts items={Object.fromEntries(facts(options))} />}</Loaded>
     </Card>
   );
@@ -118,21 +122,25 @@ function Explain({ target }: { target: Target }) {
   const [last, setLast] = useState<Verdict & { packet: Values }>();
   const test = () =>
     openForm<Verdict>({
-      title: "Test a packet",
+      title: t`Test a packet`,
       fields: packetFields(target),
       initial: last?.packet,
-      submitLabel: "Test",
+      submitLabel: t`Test`,
       request: (params) => ({ method: "GET", path: `${target.base}/explain`, params }),
       onDone: (verdict, packet) => setLast({ ...verdict, packet }),
     });
   return (
-    <Card title="Packet test" toolbar={<Button label="Test a packet" run={test} />}>
+    <Card title={t`Packet test`} toolbar={<Button label={t`Test a packet`} run={test} />}>
       {last ? (
         <Facts
-          items={{ Packet: Object.values(last.packet).join(" "), Verdict: last.action, "Decided by": last.origin }}
+          items={{
+            [t`Packet`]: Object.values(last.packet).join(" "),
+            [t`Verdict`]: last.action,
+            [t`Decided by`]: last.origin,
+          }}
         />
       ) : (
-        "Find the rule that accepts or blocks a connection."
+        t`Find the rule that accepts or blocks a connection.`
       )}
     </Card>
   );
@@ -141,7 +149,7 @@ function Explain({ target }: { target: Target }) {
 function Log({ target }: { target: Target }) {
   const query = useApi<Result<"/nodes/{node}/firewall/log">>(`${target.base}/log`, undefined, { pollMs: 10_000 });
   return (
-    <Card title="Log">
+    <Card title={t`Log`}>
       <Loaded query={query}>
         {(lines) =>
           lines.length ? (
@@ -152,7 +160,7 @@ function Log({ target }: { target: Target }) {
                 .join("\n")}
             />
           ) : (
-            "No packet has been logged."
+            t`No packet has been logged.`
           )
         }
       </Loaded>

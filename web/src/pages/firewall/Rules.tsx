@@ -1,7 +1,9 @@
 /** The rules of a firewall or security group, in the order in which they are checked. */
+
 import { GripVertical, Plus } from "lucide-preact";
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { del, type Params, post, put, send, url, useApi } from "@/api";
+import { t, verbatim } from "@/lib/i18n";
 import {
   type Action,
   Badge,
@@ -22,9 +24,11 @@ import "@/styles/admin.css";
 type Rule = Values & { pos: number; errors?: Record<string, string> };
 
 const service = (rule: Rule) =>
-  [rule.macro, rule.proto, rule.dport, rule["icmp-type"], rule.sport && `from ${rule.sport}`].filter(Boolean).join(" ");
+  [rule.macro, rule.proto, rule.dport, rule["icmp-type"], rule.sport && t`from ${rule.sport}`]
+    .filter(Boolean)
+    .join(" ");
 const summary = (rule: Rule) =>
-  [rule.type, rule.action, service(rule), rule.source && `from ${rule.source}`].filter(Boolean).join(" ");
+  [rule.type, rule.action, service(rule), rule.source && t`from ${rule.source}`].filter(Boolean).join(" ");
 const matchesAll = (rule: Rule) => rule.type !== "group" && !(service(rule) || rule.source || rule.dest || rule.iface);
 /** Rules have no ID. A position alone would pass an open menu to the rule that takes that position. */
 const keyOf = (rule: Rule) => JSON.stringify({ ...rule, digest: undefined, enable: undefined, errors: undefined });
@@ -35,18 +39,18 @@ function positionField(rules: Rule[]): Field {
   const first = rules.find((rule) => rule.enable && matchesAll(rule));
   return {
     name: "position",
-    label: "Position",
+    label: t`Position`,
     required: true,
     wide: true,
     default: String(first?.pos ?? rules.length),
     options: [
-      ...rules.map((rule) => ({ value: String(rule.pos), label: `Before rule ${rule.pos}: ${summary(rule)}` })),
-      { value: String(rules.length), label: "Last" },
+      ...rules.map((rule) => ({ value: String(rule.pos), label: t`Before rule ${rule.pos}: ${summary(rule)}` })),
+      { value: String(rules.length), label: t`Last` },
     ],
-    hint: "The first rule that matches decides.",
+    hint: t`The first rule that matches decides.`,
     note: ({ type, position }) => {
       const hiding = catchAll(type);
-      return hiding && hiding.pos < Number(position) && <Badge tone="warning">Hidden by rule {hiding.pos}</Badge>;
+      return hiding && hiding.pos < Number(position) && <Badge tone="warning">{t`Hidden by rule ${hiding.pos}`}</Badge>;
     },
   };
 }
@@ -60,7 +64,7 @@ function positionOf({ target }: DragEvent): number | undefined {
 export function Rules({ target, group }: { target: Target; group?: string }) {
   const { disabled, extra } = target;
   const path = target.base + (group ? url`/groups/${group}` : "/rules");
-  const section = group ? `group ${group.toLowerCase()}` : "rules";
+  const section = group ? verbatim(`group ${group.toLowerCase()}`) : "rules";
   const query = useApi<Rule[]>(path);
   const rules = query.data ?? [];
   const fields = ruleFields(target, Boolean(group));
@@ -72,7 +76,7 @@ export function Rules({ target, group }: { target: Target; group?: string }) {
   const change = (rule: Rule, params: Params) =>
     put(`${path}/${rule.pos}`, { ...params, digest: rule.digest, ...extra });
 
-  function move(rule: Rule, to: number, label = "Move rule"): Action {
+  function move(rule: Rule, to: number, label = t`Move rule`): Action {
     async function run() {
       // A second key press before the reload would carry a stale digest.
       if (moved.current?.digest === rule.digest || to === rule.pos || !rules[to]) return;
@@ -95,9 +99,9 @@ export function Rules({ target, group }: { target: Target; group?: string }) {
 
   const add = () =>
     openForm({
-      title: "Add rule",
+      title: t`Add rule`,
       fields: rules.length ? [...fields, positionField(rules)] : fields,
-      submitLabel: "Add",
+      submitLabel: t`Add`,
       request: (values) => post(path, { ...values, ...extra }),
     });
 
@@ -106,22 +110,22 @@ export function Rules({ target, group }: { target: Target; group?: string }) {
     const cleared = Object.fromEntries(fields.map(({ name }) => [name, ""]));
     const edit = () =>
       openForm({
-        title: `Edit rule ${rule.pos}`,
+        title: t`Edit rule ${rule.pos}`,
         initial: rule,
         fields,
         request: (values, initial) => change(rule, updateParams({ ...cleared, ...values }, initial)),
       });
     const remove = () =>
       confirmAction(
-        `Remove rule ${rule.pos}`,
-        `“${summary(rule)}” no longer applies to new connections.`,
+        t`Remove rule ${rule.pos}`,
+        t`“${summary(rule)}” no longer applies to new connections.`,
         del(`${path}/${rule.pos}`, { digest: rule.digest, ...extra }),
       );
     return [
-      { label: "Edit", disabled, run: edit },
-      ...(rule.pos > 0 ? [move(rule, rule.pos - 1, "Move up")] : []),
-      ...(rule.pos + 1 < rules.length ? [move(rule, rule.pos + 1, "Move down")] : []),
-      { label: "Remove", disabled, danger: true, run: remove },
+      { label: t`Edit`, disabled, run: edit },
+      ...(rule.pos > 0 ? [move(rule, rule.pos - 1, t`Move up`)] : []),
+      ...(rule.pos + 1 < rules.length ? [move(rule, rule.pos + 1, t`Move down`)] : []),
+      { label: t`Remove`, disabled, danger: true, run: remove },
     ];
   }
 
@@ -141,8 +145,8 @@ export function Rules({ target, group }: { target: Target; group?: string }) {
         class={classes("drag-handle", isTarget && (rule.pos < drag.rule.pos ? "drop-above" : "drop-below"))}
         data-position={rule.pos}
         draggable={!disabled}
-        aria-label={`Move rule ${rule.pos}`}
-        title={disabled ?? "Drag, or press the up or down arrow key"}
+        aria-label={t`Move rule ${rule.pos}`}
+        title={disabled ?? t`Drag, or press the up or down arrow key`}
         onKeyDown={onKeyDown}
         onDragStart={(event) => {
           event.dataTransfer?.setData("text/plain", summary(rule));
@@ -173,10 +177,10 @@ export function Rules({ target, group }: { target: Target; group?: string }) {
     return (
       <>
         {String(rule.action)}{" "}
-        {rule.errors && <Badge tone="error">Invalid: {Object.values(rule.errors).join(", ")}</Badge>}
+        {rule.errors && <Badge tone="error">{t`Invalid: ${Object.values(rule.errors).join(", ")}`}</Badge>}
         {hidden && (
-          <span title={`Rule ${hidden.by} comes first and matches the same packets, so this rule never applies.`}>
-            <Badge tone="warning">Hidden by rule {hidden.by}</Badge>
+          <span title={t`Rule ${hidden.by} comes first and matches the same packets, so this rule never applies.`}>
+            <Badge tone="warning">{t`Hidden by rule ${hidden.by}`}</Badge>
           </span>
         )}
       </>
@@ -185,7 +189,7 @@ export function Rules({ target, group }: { target: Target; group?: string }) {
 
   const renderSwitch = (rule: Rule) => (
     <Switch
-      label={`Enable rule ${rule.pos}`}
+      label={t`Enable rule ${rule.pos}`}
       hideLabel
       on={Boolean(rule.enable)}
       disabled={disabled}
@@ -197,22 +201,22 @@ export function Rules({ target, group }: { target: Target; group?: string }) {
     // biome-ignore lint/a11y/noStaticElementInteractions: the handles take the arrow keys instead
     <div ref={list} class="rule-list" onDragEnter={onDragOver} onDragOver={onDragOver} onDrop={onDrop}>
       <Table
-        title={group ? `Rules of ${group}` : "Rules"}
+        title={group ? t`Rules of ${group}` : t`Rules`}
         query={query}
         rowKey={keyOf}
         actions={actions}
-        empty="No rule has been added."
-        toolbar={<Button label="Add rule" icon={Plus} disabled={disabled} run={add} />}
+        empty={t`No rule has been added.`}
+        toolbar={<Button label={t`Add rule`} icon={Plus} disabled={disabled} run={add} />}
         columns={[
-          { title: "Position", value: "pos", render: renderHandle, secondary: true },
-          { title: "On", render: renderSwitch },
-          { title: "Type", value: "type" },
-          { title: "Action", value: "action", render: renderAction, wrap: true },
-          { title: "Service", value: service, wrap: true },
-          { title: "Source", value: "source", secondary: true, wrap: true },
-          { title: "Destination", value: "dest", secondary: true, wrap: true },
-          { title: "Interface", value: "iface", secondary: true },
-          { title: "Comment", value: "comment", secondary: true, wrap: true },
+          { title: t`Position`, value: "pos", render: renderHandle, secondary: true },
+          { title: t`On`, render: renderSwitch },
+          { title: t`Type`, value: "type" },
+          { title: t`Action`, value: "action", render: renderAction, wrap: true },
+          { title: t`Service`, value: service, wrap: true },
+          { title: t`Source`, value: "source", secondary: true, wrap: true },
+          { title: t`Destination`, value: "dest", secondary: true, wrap: true },
+          { title: t`Interface`, value: "iface", secondary: true },
+          { title: t`Comment`, value: "comment", secondary: true, wrap: true },
         ]}
       />
     </div>

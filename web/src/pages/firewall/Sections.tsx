@@ -1,8 +1,10 @@
 /** Tables for the sections of a firewall file. */
+
 import { Plus } from "lucide-preact";
 import { useState } from "preact/hooks";
 import { del, post, put, url, useApi } from "@/api";
 import { yesNo } from "@/lib/format";
+import { c, t } from "@/lib/i18n";
 import {
   type Action,
   Button,
@@ -29,16 +31,16 @@ interface EntriesProps {
   open?: (id: string) => void;
 }
 
-const COMMENT_COLUMN = { title: "Comment", value: "comment", secondary: true, wrap: true };
+const COMMENT_COLUMN = { title: t`Comment`, value: "comment", secondary: true, wrap: true };
 
 /** Unlike CrudTable, this sends the row's digest and the target's parameters with every change. */
 function Entries({ target: { disabled, extra }, title, noun, path, idKey, fields, columns, open }: EntriesProps) {
   const query = useApi<Values[]>(path);
   const add = () =>
     openForm({
-      title: `Add ${noun}`,
+      title: t`Add ${noun}`,
       fields,
-      submitLabel: "Add",
+      submitLabel: t`Add`,
       request: (values) => post(path, { ...values, ...extra }),
     });
 
@@ -47,16 +49,16 @@ function Entries({ target: { disabled, extra }, title, noun, path, idKey, fields
     const item = path + url`/${id}`;
     const edit = () =>
       openForm({
-        title: `Edit ${noun} ${id}`,
+        title: t`Edit ${noun} ${id}`,
         initial: row,
         fields: fields.map((field) => ({ ...field, readOnly: field.name === idKey })),
         request: (values, initial) => put(item, { ...updateParams(values, initial), ...params }),
       });
     const remove = () =>
-      confirmAction(`Remove ${noun} ${id}`, `The ${noun} no longer applies to new connections.`, del(item, params));
+      confirmAction(t`Remove ${noun} ${id}`, t`It no longer applies to new connections.`, del(item, params));
     return [
-      open ? { label: "Open", run: () => open(id) } : { label: "Edit", disabled, run: edit },
-      { label: "Remove", disabled, danger: true, run: remove },
+      open ? { label: t`Open`, run: () => open(id) } : { label: t`Edit`, disabled, run: edit },
+      { label: t`Remove`, disabled, danger: true, run: remove },
     ];
   }
 
@@ -67,27 +69,27 @@ function Entries({ target: { disabled, extra }, title, noun, path, idKey, fields
       columns={[...columns, COMMENT_COLUMN]}
       rowKey={(row) => String(row[idKey])}
       actions={actions}
-      empty={`No ${noun} has been added.`}
-      toolbar={<Button label={`Add ${noun}`} icon={Plus} disabled={disabled} run={add} />}
+      empty={t`No ${noun} has been added.`}
+      toolbar={<Button label={t`Add ${noun}`} icon={Plus} disabled={disabled} run={add} />}
     />
   );
 }
 
-const NAME: Field = { name: "name", label: "Name", required: true };
-const ADDRESS: Field = { name: "cidr", label: "Address or network", required: true };
+const NAME: Field = { name: "name", label: t`Name`, required: true };
+const ADDRESS: Field = { name: "cidr", label: t`Address or network`, required: true };
 
 export function Aliases({ target }: { target: Target }) {
   return (
     <Entries
       target={target}
-      title="Aliases"
-      noun="alias"
+      title={t`Aliases`}
+      noun={c("item").t`alias`}
       path={`${target.base}/aliases`}
       idKey="name"
       fields={[NAME, ADDRESS, COMMENT]}
       columns={[
-        { title: "Name", value: "name" },
-        { title: "Address", value: "cidr" },
+        { title: t`Name`, value: "name" },
+        { title: t`Address`, value: "cidr" },
       ]}
     />
   );
@@ -107,25 +109,25 @@ export function IpSets({ target }: { target: Target }) {
     <>
       <Entries
         target={target}
-        title="IP sets"
-        noun="IP set"
+        title={t`IP sets`}
+        noun={c("item").t`IP set`}
         path={path}
         idKey="name"
         open={open}
         fields={[NAME, COMMENT]}
-        columns={[{ title: "Name", value: "name" }]}
+        columns={[{ title: t`Name`, value: "name" }]}
       />
       {name && (
         <Entries
           target={target}
-          title={`Addresses of ${name}`}
-          noun="address"
+          title={t`Addresses of ${name}`}
+          noun={c("item").t`address`}
           path={path + url`/${name}`}
           idKey="cidr"
-          fields={[ADDRESS, { name: "nomatch", label: "Exclude", type: "checkbox" }, COMMENT]}
+          fields={[ADDRESS, { name: "nomatch", label: t`Exclude`, type: "checkbox" }, COMMENT]}
           columns={[
-            { title: "Address", value: "cidr" },
-            { title: "Excluded", value: (row) => yesNo(row.nomatch) },
+            { title: t`Address`, value: "cidr" },
+            { title: t`Excluded`, value: (row) => yesNo(row.nomatch) },
           ]}
         />
       )}
@@ -140,13 +142,13 @@ export function SecurityGroups({ target }: { target: Target }) {
     <>
       <Entries
         target={target}
-        title="Security groups"
-        noun="security group"
+        title={t`Security groups`}
+        noun={c("item").t`security group`}
         path={path}
         idKey="group"
         open={open}
         fields={[{ ...NAME, name: "group" }, COMMENT]}
-        columns={[{ title: "Name", value: "group" }]}
+        columns={[{ title: t`Name`, value: "group" }]}
       />
       {group && <Rules target={target} group={group} />}
     </>

@@ -1,8 +1,9 @@
 import { BrickWall } from "lucide-preact";
+import { t } from "@/lib/i18n";
 import type { Pages } from "@/pages/registry";
 import { can } from "@/state";
 
-const page = { id: "firewall", title: "Firewall", icon: BrickWall, order: 55, load: () => import("./Firewall") };
+const page = { id: "firewall", title: t`Firewall`, icon: BrickWall, order: 55, load: () => import("./Firewall") };
 
 export const pages: Pages = {
   datacenter: [{ ...page, visible: () => can("/", "Sys.Audit") }],

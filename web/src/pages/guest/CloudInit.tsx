@@ -1,5 +1,5 @@
 import { type Guest, get, put } from "@/api";
-import { capitalize } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { guestLabel, guestPath } from "@/state";
 import { Button, type Field, openForm, runRequest, showDialog, toast, updateParams, volumeOptions } from "@/ui";
 import { blocked, type Config, configPath, loadConfig } from "./config";
@@ -12,9 +12,9 @@ const PRIVILEGE = "VM.Config.Cloudinit";
 const SSH_KEYS: Field = {
   name: "keys",
   errorKey: "sshkeys",
-  label: "SSH public keys",
+  label: t`SSH public keys`,
   type: "textarea",
-  hint: "One key per line.",
+  hint: t`One key per line.`,
 };
 
 const hasDrive = (config: Config) =>
@@ -31,7 +31,7 @@ function decodedKeys({ sshkeys = "" }: Config): string {
 
 function editKeys(guest: Guest) {
   return openForm({
-    title: `SSH public keys: ${guestLabel(guest)}`,
+    title: t`SSH public keys: ${guestLabel(guest)}`,
     fields: [SSH_KEYS],
     load: () => loadConfig(guest).then((config) => ({ ...config, keys: decodedKeys(config) })),
     request: ({ keys = "" }, initial) =>
@@ -42,27 +42,32 @@ function editKeys(guest: Guest) {
 function settings(guest: Guest, config: Config): Setting[] {
   const nics = Object.keys(config).filter((key) => /^net\d/.test(key));
   return [
-    single({ name: "ciuser", label: "User", placeholder: "The image's default user" }, PRIVILEGE),
-    single({ name: "cipassword", label: "Password", type: "password" }, PRIVILEGE),
+    single({ name: "ciuser", label: t`User`, placeholder: t`The image's default user` }, PRIVILEGE),
+    single({ name: "cipassword", label: t`Password`, type: "password" }, PRIVILEGE),
     {
       ...single({ ...SSH_KEYS, name: "sshkeys" }, PRIVILEGE),
       describe: (values) => ({ text: decodedKeys(values).replace(/AAAA\S+(\S{8})/g, "…$1") }),
-      edit: { label: "Edit", run: () => editKeys(guest) },
+      edit: { label: t`Edit`, run: () => editKeys(guest) },
     },
     { label: "DNS", privilege: PRIVILEGE, fields: DNS },
     ...nics.map((key) => ({
-      label: `IP configuration (${key})`,
+      label: t`IP configuration (${key})`,
       privilege: PRIVILEGE,
       fields: propertiesOf(key.replace("net", "ipconfig"), ADDRESSES),
     })),
-    single({ name: "ciupgrade", label: "Upgrade packages", type: "checkbox", default: 1 }, PRIVILEGE),
+    single({ name: "ciupgrade", label: t`Upgrade packages`, type: "checkbox", default: 1 }, PRIVILEGE),
     {
-      label: "Custom snippets",
+      label: t`Custom snippets`,
       privilege: PRIVILEGE,
-      fields: ["user", "network", "vendor", "meta"].map((part) => ({
+      fields: Object.entries({
+        user: t`User data`,
+        network: t`Network data`,
+        vendor: t`Vendor data`,
+        meta: t`Meta data`,
+      }).map(([part, label]) => ({
         name: `cicustom.${part}`,
-        label: `${capitalize(part)} data`,
-        placeholder: "Default",
+        label,
+        placeholder: t`Default`,
         options: () => volumeOptions(guest.node, "snippets"),
       })),
     },
@@ -73,27 +78,27 @@ async function showDocuments(guest: Guest) {
   const read = async (type: string) =>
     `# ${type}\n${await get<string>(`${guestPath(guest)}/cloudinit/dump`, { type })}`;
   const documents = await Promise.all(["user", "network", "meta"].map(read));
-  showDialog("Generated cloud-init documents", <pre class="log">{documents.join("\n")}</pre>, true);
+  showDialog(t`Generated cloud-init documents`, <pre class="log">{documents.join("\n")}</pre>, true);
 }
 
 export default function CloudInit({ guest }: { guest: Guest }) {
   const regenerate = () =>
-    runRequest(put(`${guestPath(guest)}/cloudinit`)).then(() => toast("The cloud-init drive was regenerated."));
+    runRequest(put(`${guestPath(guest)}/cloudinit`)).then(() => toast(t`The cloud-init drive was regenerated.`));
   return (
     <SettingsTable
       guest={guest}
       title="Cloud-init"
-      empty="Add a cloud-init drive to set the user, SSH keys and addresses of a cloud image."
+      empty={t`Add a cloud-init drive to set the user, SSH keys and addresses of a cloud image.`}
       settings={(config) => (hasDrive(config) ? settings(guest, config) : [])}
       toolbar={(config) =>
         hasDrive(config) ? (
           <>
-            <Button label="Show documents" run={() => showDocuments(guest)} />
-            <Button label="Regenerate drive" disabled={blocked(guest, PRIVILEGE)} run={regenerate} />
+            <Button label={t`Show documents`} run={() => showDocuments(guest)} />
+            <Button label={t`Regenerate drive`} disabled={blocked(guest, PRIVILEGE)} run={regenerate} />
           </>
         ) : (
           <Button
-            label="Add cloud-init drive"
+            label={t`Add cloud-init drive`}
             primary
             disabled={blocked(guest, PRIVILEGE) || blocked(guest, "VM.Config.CDROM")}
             run={() => addCloudInitDrive(guest)}

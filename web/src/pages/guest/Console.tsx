@@ -2,6 +2,7 @@ import { Download } from "lucide-preact";
 import { useState } from "preact/hooks";
 import { type Guest, post, send, useApi } from "@/api";
 import { ConsoleFrame } from "@/components/ConsoleFrame";
+import { c, t } from "@/lib/i18n";
 import { guestLabel, guestPath } from "@/state";
 import { Button, Card, Empty, Loaded, Segmented } from "@/ui";
 import type { Config } from "./config";
@@ -25,7 +26,7 @@ export default function Console({ guest }: { guest: Guest }) {
   if (guest.status === "stopped")
     return (
       <Card>
-        <Empty>{guestLabel(guest)} is stopped. The console connects when it starts.</Empty>
+        <Empty>{t`${guestLabel(guest)} is stopped. The console connects when it starts.`}</Empty>
       </Card>
     );
   if (guest.type === "lxc") return <ConsoleFrame params={{ console: "lxc", vmid, node }} />;
@@ -40,10 +41,15 @@ export default function Console({ guest }: { guest: Guest }) {
             {(hasSerial || hasSpice) && (
               <div class="toolbar">
                 {hasSerial && (
-                  <Segmented label="Console type" options={["display", "serial"]} value={mode} onChange={setMode} />
+                  <Segmented
+                    label={t`Console type`}
+                    options={{ display: t`Display`, serial: c("console type").t`Serial` }}
+                    value={mode}
+                    onChange={setMode}
+                  />
                 )}
                 {hasSpice && (
-                  <Button label="Open in SPICE viewer" icon={Download} run={() => downloadSpiceFile(guest)} />
+                  <Button label={t`Open in SPICE viewer`} icon={Download} run={() => downloadSpiceFile(guest)} />
                 )}
               </div>
             )}

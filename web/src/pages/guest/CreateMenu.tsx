@@ -1,17 +1,22 @@
 import { Box, Monitor, Plus } from "lucide-preact";
+import { t } from "@/lib/i18n";
 import { canAnywhere } from "@/state";
 import { type Action, Menu } from "@/ui";
 
 const ACTIONS: Action[] = [
-  { label: "Virtual machine", icon: Monitor, run: async () => (await import("./wizards")).createVm() },
-  { label: "Container", icon: Box, run: async () => (await import("./wizards")).createContainer() },
+  { label: t`Virtual machine`, icon: Monitor, run: async () => (await import("./wizards")).createVm() },
+  { label: t`Container`, icon: Box, run: async () => (await import("./wizards")).createContainer() },
 ];
 
 export function createActions(): Action[] {
   if (!canAnywhere("VM.Allocate")) return [];
-  return ACTIONS.map((action) => ({ ...action, label: `Create ${action.label.toLowerCase()}` }));
+  const [vm, container] = ACTIONS;
+  return [
+    { ...vm, label: t`Create virtual machine` },
+    { ...container, label: t`Create container` },
+  ];
 }
 
 export function CreateMenu() {
-  return canAnywhere("VM.Allocate") ? <Menu label="Create" icon={Plus} primary actions={ACTIONS} /> : null;
+  return canAnywhere("VM.Allocate") ? <Menu label={t`Create`} icon={Plus} primary actions={ACTIONS} /> : null;
 }

@@ -1,6 +1,8 @@
 /** Guest options as text and chips, with a switch to the config file's syntax. */
+
 import type { ComponentChildren } from "preact";
 import { compareText } from "@/lib/format";
+import { jt, t } from "@/lib/i18n";
 import { preference } from "@/state/preferences";
 import { Badge, Facts, Tags } from "@/ui";
 import type { Config } from "./config";
@@ -18,7 +20,7 @@ export function RawToggle() {
           showsRaw.value = event.currentTarget.checked ? "yes" : "no";
         }}
       />
-      Raw text
+      {t`Raw text`}
     </label>
   );
 }
@@ -58,7 +60,7 @@ export function ConfigFacts({ config }: { config: Config }) {
     .map((key) =>
       showsRaw.value === "yes"
         ? [key, <Described text={String(config[key])} isRaw />]
-        : [optionLabel(key, config[key]), <Described {...describeOption(key, config[key])} empty="None" />],
+        : [optionLabel(key, config[key]), <Described {...describeOption(key, config[key])} empty={t`None`} />],
     );
   return (
     <>
@@ -74,25 +76,11 @@ function Change({ name, before, after }: { name: string; before: unknown; after:
   // A disk that moved within its storage, for example, reads the same in words.
   const isAlike = asSentence(words[0]) === asSentence(words[1]);
   const [old, now] = [before, after].map((value, at) => (
-    <Described {...(isAlike ? { text: String(value ?? ""), isRaw: true } : words[at])} empty="the default" />
+    <Described {...(isAlike ? { text: String(value ?? ""), isRaw: true } : words[at])} empty={t`the default`} />
   ));
-  if (before === undefined)
-    return (
-      <li>
-        {label} was added: {now}
-      </li>
-    );
-  if (after === undefined)
-    return (
-      <li>
-        {label} was removed: {old}
-      </li>
-    );
-  return (
-    <li>
-      {label} changed from {old} to {now}
-    </li>
-  );
+  if (before === undefined) return <li>{jt`${label} was added: ${now}`}</li>;
+  if (after === undefined) return <li>{jt`${label} was removed: ${old}`}</li>;
+  return <li>{jt`${label} changed from ${old} to ${now}`}</li>;
 }
 
 /** The differences between two configs as sentences. `children` is the raw view, which also shows other changes. */

@@ -1,4 +1,5 @@
 import { type Guest, type Result, useApi } from "@/api";
+import { t } from "@/lib/i18n";
 import { guestPath } from "@/state";
 import { Button, Menu } from "@/ui";
 import { guestActions } from "./actions";
@@ -13,14 +14,14 @@ export function GuestActions({ guest }: { guest: Guest }) {
   const { data } = useApi<GuestStatus>(isRunningVm ? `${guestPath(guest)}/status/current` : null);
   const paused = data ? /paused|io-error|suspended|prelaunch/.test(data.qmpstatus ?? "") : undefined;
   const actions = guestActions(guest, paused);
-  const usual = powerActions(guest, paused).at(0)?.label ?? "Clone";
-  const buttons = [usual, "Console", "Migrate"].flatMap((name) => actions.filter(({ label }) => label === name));
+  const usual = powerActions(guest, paused).at(0)?.label ?? t`Clone`;
+  const buttons = [usual, t`Console`, t`Migrate`].flatMap((name) => actions.filter(({ label }) => label === name));
   return (
     <>
       {buttons.map((action) => (
         <Button key={action.label} {...action} primary={action.label === usual && guest.status === "stopped"} />
       ))}
-      <Menu label="More" actions={actions.filter((action) => !buttons.includes(action))} />
+      <Menu label={t`More`} actions={actions.filter((action) => !buttons.includes(action))} />
     </>
   );
 }

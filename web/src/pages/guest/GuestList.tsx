@@ -1,6 +1,7 @@
 import { Columns3 } from "lucide-preact";
 import { type Guest, type Row, useApi } from "@/api";
 import { ago, bytes, dateTime, duration } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { guests, onlineNodes, resourceName } from "@/state";
 import { useAddresses } from "@/state/addresses";
 import { stateOf } from "@/state/health";
@@ -12,8 +13,8 @@ import { bulkActions } from "./bulk";
 
 type Coverage = Row<"/cluster/backup-info/guests">;
 
-const IP = { title: "IP address", optional: true };
-const BACKUP = { title: "Last backup", optional: true };
+const IP = { title: t`IP address`, optional: true };
+const BACKUP = { title: t`Last backup`, optional: true };
 const BACKUP_POLL_MS = 60_000;
 
 const whileRunning = (guest: Guest, value?: number) => (guest.status === "running" ? value : undefined);
@@ -21,9 +22,9 @@ const whileRunning = (guest: Guest, value?: number) => (guest.status === "runnin
 function LastBackup({ row }: { row?: Coverage }) {
   const time = row?.["last-success"];
   return (
-    <span title={time ? `Last success: ${dateTime(time)}` : undefined}>
-      {row?.["last-status"] === "failed" && <Badge tone="error">Failed</Badge>}{" "}
-      {time ? ago(time) : row && <span class="muted">None</span>}
+    <span title={time ? t`Last success: ${dateTime(time)}` : undefined}>
+      {row?.["last-status"] === "failed" && <Badge tone="error">{t`Failed`}</Badge>}{" "}
+      {time ? ago(time) : row && <span class="muted">{t`None`}</span>}
     </span>
   );
 }
@@ -33,20 +34,20 @@ function allColumns(
   backups: Map<number, Coverage>,
 ): (Column<Guest> & { optional?: boolean })[] {
   return [
-    { title: "Guest", value: resourceName, render: (guest) => <ResourceLink resource={guest} /> },
-    { title: "Status", value: stateOf, render: (guest) => <ResourceStatus resource={guest} compact /> },
-    { title: "Node", value: "node" },
+    { title: t`Guest`, value: resourceName, render: (guest) => <ResourceLink resource={guest} /> },
+    { title: t`Status`, value: stateOf, render: (guest) => <ResourceStatus resource={guest} compact /> },
+    { title: t`Node`, value: "node" },
     { ...IP, value: ({ vmid }) => addresses?.get(vmid)?.join(", ") },
     { title: "CPU", value: "cpu", wideOnly: true, render: (guest) => <Usage used={whileRunning(guest, guest.cpu)} /> },
     {
-      title: "Used memory",
+      title: t`Used memory`,
       value: "mem",
       optional: true,
       secondary: true,
       render: (guest) => bytes(whileRunning(guest, guest.mem)),
     },
-    { title: "Memory", value: "maxmem", wideOnly: true, render: (guest) => bytes(guest.maxmem) },
-    { title: "Uptime", value: "uptime", wideOnly: true, render: (guest) => duration(guest.uptime || undefined) },
+    { title: t`Memory`, value: "maxmem", wideOnly: true, render: (guest) => bytes(guest.maxmem) },
+    { title: t`Uptime`, value: "uptime", wideOnly: true, render: (guest) => duration(guest.uptime || undefined) },
     {
       title: "HA",
       value: "hastate",
@@ -54,23 +55,23 @@ function allColumns(
       secondary: true,
       render: ({ hastate }) => hastate && <Status value={hastate} />,
     },
-    { title: "Pool", value: "pool", optional: true, secondary: true },
+    { title: t`Pool`, value: "pool", optional: true, secondary: true },
     {
       ...BACKUP,
       secondary: true,
       value: ({ vmid }) => backups.get(vmid)?.["last-success"] ?? 0,
       render: ({ vmid }) => <LastBackup row={backups.get(vmid)} />,
     },
-    { title: "Tags", value: "tags", secondary: true, render: (guest) => <Tags tags={guest.tags} /> },
+    { title: t`Tags`, value: "tags", secondary: true, render: (guest) => <Tags tags={guest.tags} /> },
   ];
 }
 
 function bulkMenu(selected: Guest[]) {
-  if (!selected.length) return <Button label="Bulk actions" disabled="Select guests first" run={() => {}} />;
+  if (!selected.length) return <Button label={t`Bulk actions`} disabled={t`Select guests first`} run={() => {}} />;
   return (
     <>
-      <span class="muted">{selected.length} selected</span>
-      <Menu label="Bulk actions" primary actions={() => bulkActions(selected)} />
+      <span class="muted">{t`${selected.length} selected`}</span>
+      <Menu label={t`Bulk actions`} primary actions={() => bulkActions(selected)} />
     </>
   );
 }
@@ -89,15 +90,15 @@ export default function GuestList({ node, pool }: { node?: string; pool?: string
   const columns = allColumns(addresses, new Map(coverage.data?.map((row) => [row.vmid, row])));
   return (
     <Table
-      title="Guests"
+      title={t`Guests`}
       compact
       query={{ data, error: coverage.error }}
       columns={columns.filter(isShown)}
       rowKey={(guest) => guest.vmid}
       menu={(guest) => guestActions(guest)}
       bulk={bulkMenu}
-      toolbar={<Menu label="Columns" icon={Columns3} actions={columns.slice(1).map(toggle)} />}
-      empty="No virtual machines or containers."
+      toolbar={<Menu label={t`Columns`} icon={Columns3} actions={columns.slice(1).map(toggle)} />}
+      empty={t`No virtual machines or containers.`}
     />
   );
 }

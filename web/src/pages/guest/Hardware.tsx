@@ -1,6 +1,7 @@
 import { CircuitBoard, Cpu, Database, MemoryStick, Microchip, Monitor, Plus } from "lucide-preact";
 import { type Guest, put } from "@/api";
 import { compareText } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { guestLabel } from "@/state";
 import { type Action, confirmAction, type Field, Menu, openForm } from "@/ui";
 import {
@@ -23,21 +24,21 @@ import { type Setting, SettingsTable, single } from "./SettingsTable";
 const CPU_LIMITS: Field[] = [
   {
     name: "cpulimit",
-    label: "CPU limit",
+    label: t`CPU limit`,
     type: "number",
     decimal: true,
     min: 0,
-    placeholder: "Unlimited",
+    placeholder: t`Unlimited`,
     advanced: true,
   },
-  { name: "cpuunits", label: "CPU weight", type: "number", min: 0, placeholder: "100", advanced: true },
+  { name: "cpuunits", label: t`CPU weight`, type: "number", min: 0, placeholder: "100", advanced: true },
 ];
 
 function fixedHardware(guest: Guest): Setting[] {
   const { MEMORY, CORES } = shared;
-  const memory = { label: "Memory", icon: MemoryStick, privilege: "VM.Config.Memory", describe: describeMemory };
+  const memory = { label: t`Memory`, icon: MemoryStick, privilege: "VM.Config.Memory", describe: describeMemory };
   const processors = {
-    label: "Processors",
+    label: t`Processors`,
     icon: Cpu,
     privilege: "VM.Config.CPU",
     describe: (config: Config) => describeCpu(config, guest.type),
@@ -45,12 +46,12 @@ function fixedHardware(guest: Guest): Setting[] {
   if (guest.type === "lxc")
     return [
       { ...memory, fields: [MEMORY, shared.SWAP] },
-      { ...processors, fields: [{ ...CORES, placeholder: "All cores" }, ...CPU_LIMITS] },
+      { ...processors, fields: [{ ...CORES, placeholder: t`All cores` }, ...CPU_LIMITS] },
     ];
   const machine: Field = {
     ...shared.MACHINE,
     type: "text",
-    hint: "To keep the virtual hardware the same after upgrades, name a version, such as pc-q35-7.2 or pc-i440fx-7.2.",
+    hint: t`To keep the virtual hardware the same after upgrades, name a version, such as pc-q35-7.2 or pc-i440fx-7.2.`,
   };
   return [
     { ...memory, fields: [{ ...MEMORY, name: "memory.current", placeholder: "512" }, shared.BALLOON, shared.SHARES] },
@@ -60,14 +61,14 @@ function fixedHardware(guest: Guest): Setting[] {
         { ...CORES, placeholder: "1" },
         shared.SOCKETS,
         shared.CPU_TYPE,
-        { name: "vcpus", label: "Active vCPUs", type: "number", min: 1, placeholder: "All", advanced: true },
+        { name: "vcpus", label: t`Active vCPUs`, type: "number", min: 1, placeholder: t`All`, advanced: true },
         ...CPU_LIMITS,
         {
           name: "cpu.flags",
-          label: "CPU flags",
+          label: t`CPU flags`,
           type: "chips",
           separator: ";",
-          hint: "Such as +aes or -pcid",
+          hint: t`Such as +aes or -pcid`,
           advanced: true,
         },
         shared.NUMA,
@@ -79,7 +80,7 @@ function fixedHardware(guest: Guest): Setting[] {
       ...single(shared.DISPLAY, "VM.Config.HWType", Monitor),
       fields: [
         shared.DISPLAY,
-        { name: "vga.memory", label: "Video memory (MiB)", type: "number", placeholder: "Default" },
+        { name: "vga.memory", label: t`Video memory (MiB)`, type: "number", placeholder: t`Default` },
       ],
     },
     single(shared.SCSI_CONTROLLER, "VM.Config.HWType", Database),
@@ -89,8 +90,8 @@ function fixedHardware(guest: Guest): Setting[] {
 function deviceSetting(guest: Guest, config: Config, key: string, device: Device): Setting {
   const remove = (config: Config) =>
     confirmAction(
-      `Remove ${key}: ${guestLabel(guest)}`,
-      `The guest loses this device and its settings. ${device.label}: ${asSentence(describeOption(key, config[key]))}`,
+      t`Remove ${key}: ${guestLabel(guest)}`,
+      t`The guest loses this device and its settings. ${device.label}: ${asSentence(describeOption(key, config[key]))}`,
       put(configPath(guest), { delete: key, digest: config.digest }),
     );
   return {
@@ -98,10 +99,10 @@ function deviceSetting(guest: Guest, config: Config, key: string, device: Device
     label: `${device.label} (${key})`,
     fields: device.fields(key, guest),
     edit:
-      device === DEVICES.unused ? { label: "Attach", run: () => attachDisk(guest, String(config[key])) } : undefined,
+      device === DEVICES.unused ? { label: t`Attach`, run: () => attachDisk(guest, String(config[key])) } : undefined,
     actions: isDisk(key, config[key])
       ? diskActions(guest, key, config)
-      : [{ label: "Remove", danger: true, run: () => withDevice(guest, key, remove) }],
+      : [{ label: t`Remove`, danger: true, run: () => withDevice(guest, key, remove) }],
   };
 }
 
@@ -118,8 +119,8 @@ async function addDevice(guest: Guest, device: Device, prefix: string) {
   const key = prefix === "watchdog" ? prefix : freeKey(config, prefix);
   return openForm({
     title: `${device.label} (${key}): ${guestLabel(guest)}`,
-    submitLabel: "Add",
-    done: `${device.label} (${key}) was added to ${guestLabel(guest)}.`,
+    submitLabel: t`Add`,
+    done: t`${device.label} (${key}) was added to ${guestLabel(guest)}.`,
     initial: Object.fromEntries(Object.entries(device.initial ?? {}).map(([name, value]) => [`${key}.${name}`, value])),
     fields: withErrorKeys(device.fields(key, guest)),
     request: (values) => put(configPath(guest), { ...collapse(values, { [key]: device.base }), digest: config.digest }),
@@ -137,7 +138,7 @@ function addActions(guest: Guest, config: Config): Action[] {
   if (guest.type === "lxc") return [action(DEVICES.mp, addDisk), plain("net"), plain("dev")];
   return [
     action(DEVICES.disk, addDisk),
-    action({ ...DEVICES.disk, label: "Disk from an image" }, importDisk),
+    action({ ...DEVICES.disk, label: t`Disk from an image` }, importDisk),
     plain("cdrom", "sata"),
     plain("net"),
     !config.efidisk0 && action(DEVICES.efidisk, addEfiDisk),
@@ -157,9 +158,9 @@ export default function Hardware({ guest }: { guest: Guest }) {
   return (
     <SettingsTable
       guest={guest}
-      title="Hardware"
+      title={t`Hardware`}
       settings={(config) => hardwareSettings(guest, config)}
-      toolbar={(config) => <Menu label="Add" icon={Plus} primary actions={addActions(guest, config)} />}
+      toolbar={(config) => <Menu label={t`Add`} icon={Plus} primary actions={addActions(guest, config)} />}
     />
   );
 }

@@ -1,5 +1,6 @@
 import { useEffect, useRef, useState } from "preact/hooks";
 import { ApiError, errorText, type Guest, post, send } from "@/api";
+import { t, verbatim } from "@/lib/i18n";
 import { plainText } from "@/lib/problems";
 import { guestLabel, guestPath } from "@/state";
 import { Button, Card, Empty, Notice } from "@/ui";
@@ -7,7 +8,7 @@ import "./monitor.css";
 
 const ENTRIES_MAX = 100;
 const TEXT_MAX = 2_000_000;
-const SUGGESTIONS = ["help", "info status", "info block", "info network", "info balloon", "info migrate"];
+const SUGGESTIONS = verbatim(["help", "info status", "info block", "info network", "info balloon", "info migrate"]);
 
 interface Entry {
   id: number;
@@ -82,7 +83,7 @@ function Session({ guest }: { guest: Guest }) {
     setText(commands[history.position] ?? history.draft);
   }
 
-  const stopped = `${guestLabel(guest)} is stopped. Start it to use its monitor.`;
+  const stopped = t`${guestLabel(guest)} is stopped. Start it to use its monitor.`;
   if (isStopped && !entries.length)
     return (
       <Card>
@@ -90,16 +91,16 @@ function Session({ guest }: { guest: Guest }) {
       </Card>
     );
   return (
-    <Card title="QEMU monitor" toolbar={<Button label="Clear" run={() => setEntries([])} />}>
+    <Card title={t`QEMU monitor`} toolbar={<Button label={t`Clear`} run={() => setEntries([])} />}>
       <div class="monitor">
         {isStopped && <Notice>{stopped}</Notice>}
         {/* biome-ignore lint/a11y/noNoninteractiveTabindex: keyboard users must be able to scroll */}
-        <div ref={log} class="log" role="log" aria-label="Monitor output" tabIndex={0}>
-          {!entries.length && "Type a command, or choose one below. The up and down keys recall earlier commands."}
+        <div ref={log} class="log" role="log" aria-label={t`Monitor output`} tabIndex={0}>
+          {!entries.length && t`Type a command, or choose one below. The up and down keys recall earlier commands.`}
           {entries.map(({ id, command, output, failed }) => (
             <div key={id} class="monitor-entry">
-              <strong>&gt; {command}</strong>
-              <div class={failed ? "error" : undefined}>{output ?? "Running…"}</div>
+              <strong>{`> ${command}`}</strong>
+              <div class={failed ? "error" : undefined}>{output ?? t`Running…`}</div>
             </div>
           ))}
         </div>
@@ -108,8 +109,8 @@ function Session({ guest }: { guest: Guest }) {
             <div class="monitor-line">
               <input
                 ref={input}
-                aria-label="Monitor command"
-                placeholder="Command"
+                aria-label={t`Monitor command`}
+                placeholder={t`Command`}
                 autocomplete="off"
                 autocapitalize="off"
                 spellcheck={false}
@@ -117,7 +118,7 @@ function Session({ guest }: { guest: Guest }) {
                 onInput={(event) => setText(event.currentTarget.value)}
                 onKeyDown={onKeyDown}
               />
-              <Button label="Run" primary run={submit} />
+              <Button label={t`Run`} primary run={submit} />
             </div>
             <div class="toolbar">
               {SUGGESTIONS.map((command) => (

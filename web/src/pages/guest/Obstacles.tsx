@@ -1,7 +1,9 @@
 /** The reasons why a guest cannot migrate, each with its fix. */
+
 import { Disc } from "lucide-preact";
 import { useState } from "preact/hooks";
 import { errorText, type Guest, get, put, send, useApi } from "@/api";
+import { t } from "@/lib/i18n";
 import { plainText } from "@/lib/problems";
 import { formatProperties, parseProperties } from "@/lib/properties";
 import { guestPath, link, nodes } from "@/state";
@@ -52,10 +54,10 @@ async function eject(guest: Guest, key: string) {
 }
 
 function fixFor(guest: Guest, { key, text }: Obstacle, config?: Config): Fix | undefined {
-  const page = (label: string, ...path: unknown[]) => ({ label: `Open ${label}`, href: link(...path) });
+  const page = (label: string, ...path: unknown[]) => ({ label: t`Open ${label}`, href: link(...path) });
   const [, otherNode] = text.match(/^(\S+) is in maintenance/) ?? [];
   if (key && medium(config, key)) {
-    return { label: "Eject", icon: Disc, disabled: refusal(guest, "VM.Config.CDROM"), run: () => eject(guest, key) };
+    return { label: t`Eject`, icon: Disc, disabled: refusal(guest, "VM.Config.CDROM"), run: () => eject(guest, key) };
   }
   if (/is locked/.test(text)) return canBeUnlocked(guest) ? unlockAction(guest) : page("guest", "guest", guest.vmid);
   if (/is paused/.test(text)) return powerActions(guest, true).at(0);
@@ -64,11 +66,11 @@ function fixFor(guest: Guest, { key, text }: Obstacle, config?: Config): Fix | u
   }
   if (key)
     return key === "hookscript"
-      ? page("Options", "guest", guest.vmid, "options")
-      : page("Hardware", "guest", guest.vmid, "hardware");
-  if (otherNode) return page("Maintenance", "node", otherNode, "maintenance");
-  if (/is offline|no other node/.test(text)) return page("Cluster", "datacenter", "cluster");
-  return guest.hastate ? page("High availability", "datacenter", "ha") : undefined;
+      ? page(t`Options`, "guest", guest.vmid, "options")
+      : page(t`Hardware`, "guest", guest.vmid, "hardware");
+  if (otherNode) return page(t`Maintenance`, "node", otherNode, "maintenance");
+  if (/is offline|no other node/.test(text)) return page(t`Cluster`, "datacenter", "cluster");
+  return guest.hastate ? page(t`High availability`, "datacenter", "ha") : undefined;
 }
 
 /** `onFixed` is called after a fix that changes the guest's config without a dialog. */
@@ -100,7 +102,7 @@ export function Obstacles({ guest, cause, onFixed }: { guest: Guest; cause: stri
           <div key={obstacle.text}>
             <span>
               {disc
-                ? `The disc ${disc} in drive ${obstacle.key} is not available on the target.`
+                ? t`The disc ${disc} in drive ${obstacle.key} is not available on the target.`
                 : plainText(obstacle.text, names)}
             </span>
             {fix && ("href" in fix ? <FixLink {...fix} /> : <Button {...fix} run={reporting(fix)} />)}

@@ -1,5 +1,6 @@
 import { type Guest, put, useApi } from "@/api";
-import { compareText } from "@/lib/format";
+import { compareText, sequence } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { guestLabel, needs } from "@/state";
 import { Button, type Field, Notice, openForm, optionField } from "@/ui";
 import { blocked, bootOrder, type Config, configPath, DRIVE_KEY, loadConfig } from "./config";
@@ -25,15 +26,15 @@ const COMMON: Setting[] = [
   single(TAGS, OPTIONS),
   single(ON_BOOT, OPTIONS),
   {
-    label: "Start order",
+    label: t`Start order`,
     privilege: OPTIONS,
     fields: propertiesOf("startup", [
-      { name: "order", label: "Order", type: "number", min: 0 },
-      { name: "up", label: "Delay after start (s)", type: "number", min: 0 },
-      { name: "down", label: "Shutdown timeout (s)", type: "number", min: 0 },
+      { name: "order", label: t`Order`, type: "number", min: 0 },
+      { name: "up", label: t`Delay after start (s)`, type: "number", min: 0 },
+      { name: "down", label: t`Shutdown timeout (s)`, type: "number", min: 0 },
     ]),
   },
-  single({ ...toggle("protection", "Protection"), hint: "Prevents deleting the guest and its disks." }, OPTIONS),
+  single({ ...toggle("protection", t`Protection`), hint: t`Prevents deleting the guest and its disks.` }, OPTIONS),
 ];
 
 /** "0" disables hotplug and excludes the device classes. The choice that was ticked last wins. */
@@ -43,49 +44,49 @@ function vmSettings(config: Config): Setting[] {
   const bootable = Object.keys(config).filter((key) => DRIVE_KEY.test(key) || /^(net|hostpci|usb)\d/.test(key));
   const boot: Field = {
     name: "boot.order",
-    label: "Boot order",
+    label: t`Boot order`,
     type: "order",
     separator: ";",
-    hint: "The VM tries the ticked devices from the top. With none ticked, it tries the first disk and then the CD drives.",
+    hint: t`The VM tries the ticked devices from the top. With none ticked, it tries the first disk and then the CD drives.`,
     options: bootable
       .sort(compareText)
       .map((key) => ({ value: key, label: key, detail: describeOption(key, config[key]).text })),
   };
   return [
-    single({ name: "name", label: "Name" }, OPTIONS),
+    single({ name: "name", label: t`Name` }, OPTIONS),
     ...COMMON,
     single(OS_TYPE, OPTIONS),
-    { ...single(boot, "VM.Config.Disk"), describe: (values) => ({ text: bootOrder(values).join(", then ") }) },
+    { ...single(boot, "VM.Config.Disk"), describe: (values) => ({ text: sequence(bootOrder(values)) }) },
     single(AGENT, OPTIONS),
     single(
       {
         name: "hotplug",
-        label: "Hotplug",
-        placeholder: "Default (network, disk, usb)",
+        label: t`Hotplug`,
+        placeholder: t`Default (network, disk, usb)`,
         type: "multiselect",
         default: "network,disk,usb",
-        options: ["network", "disk", "usb", "cpu", "memory", "cloudinit", { value: "0", label: "Disabled" }],
+        options: ["network", "disk", "usb", "cpu", "memory", "cloudinit", { value: "0", label: t`Disabled` }],
         onChange: ({ hotplug }) => ({ hotplug: exclusiveHotplug(String(hotplug)) }),
       },
       "VM.Config.HWType",
     ),
-    single(toggle("tablet", "Tablet pointer", 1), "VM.Config.HWType"),
-    single(toggle("kvm", "Hardware virtualization", 1), "VM.Config.HWType"),
+    single(toggle("tablet", t`Tablet pointer`, 1), "VM.Config.HWType"),
+    single(toggle("kvm", t`Hardware virtualization`, 1), "VM.Config.HWType"),
     single(toggle("acpi", "ACPI", 1), "VM.Config.HWType"),
   ];
 }
 
 const CONTAINER: Setting[] = [
-  single({ name: "hostname", label: "Hostname" }, "VM.Config.Network"),
+  single({ name: "hostname", label: t`Hostname` }, "VM.Config.Network"),
   ...COMMON,
   { label: "DNS", privilege: "VM.Config.Network", fields: DNS },
-  single({ name: "cmode", label: "Console mode", options: ["tty", "console", "shell"] }, OPTIONS),
-  single({ name: "entrypoint", label: "Entrypoint", placeholder: "/sbin/init", wide: true }, OPTIONS),
-  single({ name: "env", label: "Environment", hint: "Such as TZ=UTC NAME='my app'", wide: true }, OPTIONS),
+  single({ name: "cmode", label: t`Console mode`, options: ["tty", "console", "shell"] }, OPTIONS),
+  single({ name: "entrypoint", label: t`Entrypoint`, placeholder: "/sbin/init", wide: true }, OPTIONS),
+  single({ name: "env", label: t`Environment`, hint: t`Such as TZ=UTC NAME='my app'`, wide: true }, OPTIONS),
   {
-    label: "Features",
+    label: t`Features`,
     privilege: "VM.Allocate",
-    fields: propertiesOf("features", [toggle("nesting", "Nesting"), toggle("fuse", "FUSE")]),
+    fields: propertiesOf("features", [toggle("nesting", t`Nesting`), toggle("fuse", "FUSE")]),
   },
 ];
 
@@ -101,7 +102,7 @@ export default function Options({ guest }: { guest: Guest }) {
   }
 
   function restriction(key: string): string | undefined {
-    if (key === "unprivileged") return "To change this, back the container up and restore it";
+    if (key === "unprivileged") return t`To change this, back the container up and restore it`;
     return definitionOf(key)?.restricted ? needs("/", "Sys.Modify") : undefined;
   }
 
@@ -117,12 +118,12 @@ export default function Options({ guest }: { guest: Guest }) {
 
   const setOther = () =>
     openForm({
-      title: `Set an option: ${guestLabel(guest)}`,
+      title: t`Set an option: ${guestLabel(guest)}`,
       load: () => loadConfig(guest),
       fields: [
         {
           name: "key",
-          label: "Option",
+          label: t`Option`,
           type: "text",
           required: true,
           options: definitions.map(({ name, count }) => (count ? `${name}0` : name)),
@@ -130,9 +131,9 @@ export default function Options({ guest }: { guest: Guest }) {
           validate: (key, config) =>
             definitionOf(String(key)) &&
             config[String(key)] !== undefined &&
-            "This option is already set. Edit it in its row on the Options, Hardware or Cloud-init page.",
+            t`This option is already set. Edit it in its row on the Options, Hardware or Cloud-init page.`,
         },
-        { name: "value", label: "Value", required: true },
+        { name: "value", label: t`Value`, required: true },
       ],
       preview: ({ key }) => definitionOf(String(key)) && <Notice>{definitionOf(String(key))?.description}</Notice>,
       request: ({ key, value }, { digest }) => put(configPath(guest), { [String(key)]: value, digest }),
@@ -141,9 +142,9 @@ export default function Options({ guest }: { guest: Guest }) {
   return (
     <SettingsTable
       guest={guest}
-      title="Options"
+      title={t`Options`}
       settings={settings}
-      toolbar={() => <Button label="Set another option" disabled={blocked(guest, OPTIONS)} run={setOther} />}
+      toolbar={() => <Button label={t`Set another option`} disabled={blocked(guest, OPTIONS)} run={setOther} />}
     />
   );
 }

@@ -1,5 +1,6 @@
 import { useEffect, useRef } from "preact/hooks";
 import { type Guest, get, type Result, useQuery } from "@/api";
+import { t } from "@/lib/i18n";
 import { plainText } from "@/lib/problems";
 import { guestPath, link } from "@/state";
 import { Card, Empty, Loading } from "@/ui";
@@ -19,11 +20,11 @@ export function Screen({ guest }: { guest: Guest }) {
     if (data && !error) canvas.current?.getContext("2d")?.drawImage(data, 0, 0);
   }, [data, error]);
   return (
-    <Card title="Screen" flush>
-      {error && <Empty>No preview. {plainText(error)}</Empty>}
+    <Card title={t`Screen`} flush>
+      {error && <Empty>{t`No preview. ${plainText(error)}`}</Empty>}
       {!error && !data && <Loading />}
       {!error && data && (
-        <a class="screen-preview" href={link("guest", guest.vmid, "console")} aria-label="Open the console">
+        <a class="screen-preview" href={link("guest", guest.vmid, "console")} aria-label={t`Open the console`}>
           <canvas ref={canvas} width={data.width} height={data.height} />
         </a>
       )}

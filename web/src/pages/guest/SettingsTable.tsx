@@ -1,6 +1,7 @@
 import type { LucideIcon } from "lucide-preact";
 import type { ComponentChildren } from "preact";
 import { type Guest, put, useApi } from "@/api";
+import { t } from "@/lib/i18n";
 import { guestPath } from "@/state";
 import { type Action, Badge, type Field, Notice, runRequest, Table } from "@/ui";
 import { blocked, type Config, configPath, editConfig, optionOf } from "./config";
@@ -45,7 +46,7 @@ function describe(setting: Setting, config: Config): Description {
   return { text: lines.join("\n"), isRaw: true };
 }
 
-const emptyText = ({ fields: [field] }: Setting) => (field.name !== "tags" && field.placeholder) || "Not set";
+const emptyText = ({ fields: [field] }: Setting) => (field.name !== "tags" && field.placeholder) || t`Not set`;
 
 interface Props {
   guest: Guest;
@@ -72,7 +73,7 @@ export function SettingsTable({ guest, title, settings, toolbar, empty }: Props)
         <Described {...describe(setting, current)} empty={emptyText(setting)} />
         {pendingKeys(setting).length > 0 && (
           <div class="pending warning">
-            <Badge tone="warning">Pending</Badge> <Described {...describe(setting, next)} empty="Removed" />
+            <Badge tone="warning">{t`Pending`}</Badge> <Described {...describe(setting, next)} empty={t`Removed`} />
           </div>
         )}
       </>
@@ -83,12 +84,12 @@ export function SettingsTable({ guest, title, settings, toolbar, empty }: Props)
     const revert = pendingKeys(setting).join(",");
     const all: Action[] = [
       setting.edit ?? {
-        label: "Edit",
-        disabled: setting.fields.every((field) => field.readOnly) && "This device has no settings",
+        label: t`Edit`,
+        disabled: setting.fields.every((field) => field.readOnly) && t`This device has no settings`,
         run: () => editConfig(guest, setting.label, setting.fields),
       },
       ...(revert
-        ? [{ label: "Revert pending change", run: () => runRequest(put(configPath(guest), { revert })) }]
+        ? [{ label: t`Revert pending change`, run: () => runRequest(put(configPath(guest), { revert })) }]
         : []),
       ...(setting.actions ?? []),
     ];
@@ -99,9 +100,7 @@ export function SettingsTable({ guest, title, settings, toolbar, empty }: Props)
   return (
     <>
       {rows?.some((setting) => pendingKeys(setting).length) && (
-        <Notice tone="warning">
-          Pending changes take effect when the guest is next started, or rebooted from here.
-        </Notice>
+        <Notice tone="warning">{t`Pending changes take effect when the guest is next started, or rebooted from here.`}</Notice>
       )}
       <Table
         title={title}
@@ -119,7 +118,7 @@ export function SettingsTable({ guest, title, settings, toolbar, empty }: Props)
         empty={empty}
         columns={[
           {
-            title: "Setting",
+            title: t`Setting`,
             value: "label",
             wrap: true,
             render: ({ icon: Icon, label }) => (
@@ -130,7 +129,7 @@ export function SettingsTable({ guest, title, settings, toolbar, empty }: Props)
             ),
           },
           {
-            title: "Value",
+            title: t`Value`,
             value: (setting) => asSentence(describe(setting, current)),
             wrap: true,
             render: renderValue,

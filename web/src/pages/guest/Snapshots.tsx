@@ -1,6 +1,7 @@
 import { Camera, CornerDownRight, MapPin } from "lucide-preact";
 import { del, type Guest, get, post, put, type Result, url, useApi } from "@/api";
-import { dateTime } from "@/lib/format";
+import { dateTime, sentences } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { guestLabel, guestPath } from "@/state";
 import { type Action, Badge, Button, confirmAction, type Field, openForm, showDialog, Table } from "@/ui";
 import { blocked, type Config } from "./config";
@@ -18,9 +19,9 @@ interface Snapshot {
 type TreeEntry = Snapshot & { depth: number };
 
 const CURRENT = "current";
-const DESCRIPTION: Field = { name: "description", label: "Description", type: "textarea" };
+const DESCRIPTION: Field = { name: "description", label: t`Description`, type: "textarea" };
 
-const NAME_RULE = "Use 2 to 40 letters, digits, hyphens and underscores, starting with a letter.";
+const NAME_RULE = t`Use 2 to 40 letters, digits, hyphens and underscores, starting with a letter.`;
 const nameError = (name: unknown) => !/^[a-z][\w-]{1,39}$/i.test(String(name)) && NAME_RULE;
 
 /** Order snapshots depth-first, oldest first. */
@@ -39,17 +40,17 @@ export async function takeSnapshot(guest: Guest) {
   // Without an answer, the request itself reports any problem.
   const support = await get<Support>(`${guestPath(guest)}/feature`, { feature: "snapshot" }).catch(() => undefined);
   return openForm({
-    title: `Snapshot ${guestLabel(guest)}`,
-    submitLabel: "Take snapshot",
+    title: t`Snapshot ${guestLabel(guest)}`,
+    submitLabel: t`Take snapshot`,
     blocked: () => support?.reason,
     fields: [
-      { name: "snapname", label: "Name", required: true, wide: true, hint: NAME_RULE, validate: nameError },
+      { name: "snapname", label: t`Name`, required: true, wide: true, hint: NAME_RULE, validate: nameError },
       DESCRIPTION,
       {
         name: "vmstate",
-        label: "Include RAM",
+        label: t`Include RAM`,
         type: "checkbox",
-        hint: "The VM is paused while its memory is saved.",
+        hint: t`The VM is paused while its memory is saved.`,
         when: () => guest.type === "qemu" && guest.status === "running",
       },
     ],
@@ -63,15 +64,17 @@ function actions(guest: Guest, { name, snaptime, vmstate, description }: Snapsho
   const disabled = blocked(guest, "VM.Snapshot");
   const rollBack = async () =>
     openForm({
-      title: `Roll back ${guestLabel(guest)} to ${name}`,
-      submitLabel: "Roll back",
+      title: t`Roll back ${guestLabel(guest)} to ${name}`,
+      submitLabel: t`Roll back`,
       danger: true,
       intro: (
         <Losses
-          items={["The configuration", ...diskNames(await get<Config>(`${path}/config`), { attachedOnly: true })]}
+          items={[t`The configuration`, ...diskNames(await get<Config>(`${path}/config`), { attachedOnly: true })]}
         >
-          {guest.status === "running" && "The guest is stopped without a shutdown. "}
-          These return to their state of {dateTime(snaptime)}. Later changes are lost, unless another snapshot has them:
+          {sentences(
+            guest.status === "running" && t`The guest is stopped without a shutdown.`,
+            t`These return to their state of ${dateTime(snaptime)}. Later changes are lost, unless another snapshot has them:`,
+          )}
         </Losses>
       ),
       fields:
@@ -80,7 +83,7 @@ function actions(guest: Guest, { name, snaptime, vmstate, description }: Snapsho
           : [
               {
                 name: "start",
-                label: "Start afterwards",
+                label: t`Start afterwards`,
                 type: "checkbox",
                 default: Number(guest.status === "running"),
               },
@@ -88,33 +91,33 @@ function actions(guest: Guest, { name, snaptime, vmstate, description }: Snapsho
       request: (values) => post(`${path}/rollback`, values),
     });
   return [
-    { label: "Roll back", disabled: disabled && blocked(guest, "VM.Snapshot.Rollback"), run: rollBack },
+    { label: t`Roll back`, disabled: disabled && blocked(guest, "VM.Snapshot.Rollback"), run: rollBack },
     {
-      label: "Show configuration",
-      run: async () => showDialog(`Snapshot ${name}`, <ConfigFacts config={await get<Config>(`${path}/config`)} />),
+      label: t`Show configuration`,
+      run: async () => showDialog(t`Snapshot ${name}`, <ConfigFacts config={await get<Config>(`${path}/config`)} />),
     },
     {
-      label: "Edit description",
+      label: t`Edit description`,
       disabled,
       run: () =>
         openForm({
-          title: `Snapshot ${name}`,
+          title: t`Snapshot ${name}`,
           fields: [DESCRIPTION],
           initial: { description },
           request: (values) => put(`${path}/config`, { description: values.description ?? "" }),
         }),
     },
-    { label: "Clone", disabled: blocked(guest, "VM.Clone"), run: () => clone(guest, name) },
+    { label: t`Clone`, disabled: blocked(guest, "VM.Clone"), run: () => clone(guest, name) },
     {
-      label: "Delete",
+      label: t`Delete`,
       disabled,
       danger: true,
       run: () =>
         confirmAction(
-          `Delete snapshot ${name} of ${guestLabel(guest)}`,
-          `You can no longer return to the state of ${dateTime(snaptime)}. The current state is not affected.`,
+          t`Delete snapshot ${name} of ${guestLabel(guest)}`,
+          t`You can no longer return to the state of ${dateTime(snaptime)}. The current state is not affected.`,
           del(path),
-          "Delete",
+          t`Delete`,
         ),
     },
   ];
@@ -127,7 +130,7 @@ function Name({ name, depth, vmstate }: TreeEntry) {
       {name === CURRENT ? (
         <>
           <MapPin />
-          <strong>Current state</strong>
+          <strong>{t`Current state`}</strong>
         </>
       ) : (
         <>
@@ -144,14 +147,14 @@ export default function Snapshots({ guest }: { guest: Guest }) {
   const { data, error } = useApi<Snapshot[]>(`${guestPath(guest)}/snapshot`);
   return (
     <Table<TreeEntry>
-      title="Snapshots"
+      title={t`Snapshots`}
       query={{ data: data && (data.length > 1 ? asTree(data) : []), error }}
       rowKey={({ name }) => name}
       actions={(snapshot) => actions(guest, snapshot)}
-      empty="This guest has no snapshots."
+      empty={t`This guest has no snapshots.`}
       toolbar={
         <Button
-          label="Take snapshot"
+          label={t`Take snapshot`}
           icon={Camera}
           primary
           disabled={blocked(guest, "VM.Snapshot")}
@@ -159,10 +162,10 @@ export default function Snapshots({ guest }: { guest: Guest }) {
         />
       }
       columns={[
-        { title: "Name", value: "name", render: Name },
-        { title: "Taken", render: ({ snaptime }) => dateTime(snaptime), secondary: true },
+        { title: t`Name`, value: "name", render: Name },
+        { title: t`Taken`, render: ({ snaptime }) => dateTime(snaptime), secondary: true },
         {
-          title: "Description",
+          title: t`Description`,
           value: ({ name, description }) => (name === CURRENT ? "" : description),
           wrap: true,
           secondary: true,

@@ -2,7 +2,8 @@ import { Pencil } from "lucide-preact";
 import { type Guest, type Result, useApi } from "@/api";
 import { type Graph, Graphs } from "@/components/Graphs";
 import { Markdown } from "@/components/Markdown";
-import { bytes, duration, plural, yesNo } from "@/lib/format";
+import { bytes, duration, yesNo } from "@/lib/format";
+import { msgid, plural, t } from "@/lib/i18n";
 import { parseProperties } from "@/lib/properties";
 import { can, guestPath, link, nodeOffline } from "@/state";
 import { Button, Card, Facts, isChecked, Loaded, Notice, Stat, Status } from "@/ui";
@@ -15,16 +16,16 @@ import { Devices, Protection } from "./SummaryCards";
 type Interfaces = { "ip-addresses"?: { "ip-address": string }[] }[];
 
 const graphs = (guest: Guest): Graph[] => [
-  { title: "CPU", unit: "fraction", series: { cpu: "Usage" } },
+  { title: "CPU", unit: "fraction", series: { cpu: t`Usage` } },
   guest.type === "qemu"
     ? {
-        title: "Memory on the node",
+        title: t`Memory on the node`,
         unit: "bytes",
-        series: { memhost: "VM and overhead", maxmem: "Assigned to the VM" },
+        series: { memhost: t`VM and overhead`, maxmem: t`Assigned to the VM` },
       }
-    : { title: "Memory", unit: "bytes", series: { mem: "Used", maxmem: "Limit" } },
-  { title: "Network", unit: "rate", series: { netin: "Received", netout: "Sent" } },
-  { title: "Disk I/O", unit: "rate", series: { diskread: "Read", diskwrite: "Written" } },
+    : { title: t`Memory`, unit: "bytes", series: { mem: t`Used`, maxmem: t`Limit` } },
+  { title: t`Network`, unit: "rate", series: { netin: t`Received`, netout: t`Sent` } },
+  { title: t`Disk I/O`, unit: "rate", series: { diskread: t`Read`, diskwrite: t`Written` } },
 ];
 
 function Addresses({ guest }: { guest: Guest }) {
@@ -38,34 +39,34 @@ function Addresses({ guest }: { guest: Guest }) {
   if (!Array.isArray(interfaces))
     return (
       <span class="muted" title={error}>
-        {error ? "Not available" : "…"}
+        {error ? t`Not available` : "…"}
       </span>
     );
   const addresses = interfaces
     .flatMap((entry) => entry?.["ip-addresses"] ?? [])
     .map((entry) => String(entry?.["ip-address"]));
-  return <>{addresses.filter((address) => !/^(127\.|::1$|fe80:)/.test(address)).join("\n") || "None"}</>;
+  return <>{addresses.filter((address) => !/^(127\.|::1$|fe80:)/.test(address)).join("\n") || t`None`}</>;
 }
 
 function Details({ guest, config }: { guest: Guest; config: Config }) {
   const reportsAddresses = guest.type === "lxc" || isChecked(parseProperties(config.agent, "enabled").enabled);
   const editNotes = () =>
-    editConfig(guest, "Notes", [
-      { name: "description", label: "Notes", type: "textarea", hint: "Markdown is supported." },
+    editConfig(guest, t`Notes`, [
+      { name: "description", label: t`Notes`, type: "textarea", hint: t`Markdown is supported.` },
     ]);
   const hasDisplay = guest.type === "qemu" && !/^(type=)?(none|serial)/.test(String(config.vga));
   return (
     <div class="columns">
-      <Card title="Details">
+      <Card title={t`Details`}>
         <Facts
           items={{
-            System: OS_TYPES[config.ostype as keyof typeof OS_TYPES] ?? config.ostype,
-            "IP addresses":
-              guest.status === "running" && (reportsAddresses ? <Addresses guest={guest} /> : "Needs the guest agent"),
-            "High availability": guest.hastate ? <Status value={guest.hastate} /> : "Not managed",
-            "Start at boot": yesNo(config.onboot),
-            Unprivileged: guest.type === "lxc" && yesNo(config.unprivileged),
-            Pool: guest.pool && <a href={link("pool", guest.pool)}>{guest.pool}</a>,
+            [t`System`]: OS_TYPES[config.ostype as keyof typeof OS_TYPES] ?? config.ostype,
+            [t`IP addresses`]:
+              guest.status === "running" && (reportsAddresses ? <Addresses guest={guest} /> : t`Needs the guest agent`),
+            [t`High availability`]: guest.hastate ? <Status value={guest.hastate} /> : t`Not managed`,
+            [t`Start at boot`]: yesNo(config.onboot),
+            [t`Unprivileged`]: guest.type === "lxc" && yesNo(config.unprivileged),
+            [t`Pool`]: guest.pool && <a href={link("pool", guest.pool)}>{guest.pool}</a>,
           }}
         />
       </Card>
@@ -73,10 +74,10 @@ function Details({ guest, config }: { guest: Guest; config: Config }) {
       <Devices guest={guest} config={config} />
       <Protection guest={guest} />
       <Card
-        title="Notes"
+        title={t`Notes`}
         toolbar={
           <Button
-            label="Edit notes"
+            label={t`Edit notes`}
             icon={Pencil}
             iconOnly
             disabled={blocked(guest, "VM.Config.Options")}
@@ -84,7 +85,11 @@ function Details({ guest, config }: { guest: Guest; config: Config }) {
           />
         }
       >
-        {config.description ? <Markdown text={String(config.description)} /> : <span class="muted">No notes.</span>}
+        {config.description ? (
+          <Markdown text={String(config.description)} />
+        ) : (
+          <span class="muted">{t`No notes.`}</span>
+        )}
       </Card>
     </div>
   );
@@ -102,17 +107,22 @@ function VmMemory({ guest, running }: { guest: Guest; running: boolean }) {
     <>
       {used === undefined ? (
         <Stat
-          label="Memory in the VM"
+          label={t`Memory in the VM`}
           value={bytes(maxmem)}
-          detail={running ? "Assigned. The VM does not report its usage." : "Assigned"}
+          detail={running ? t`Assigned. The VM does not report its usage.` : t`Assigned`}
         />
       ) : (
-        <Stat label="Memory in the VM" value={bytes(used)} fraction={used / total} detail={`Used of ${bytes(total)}`} />
+        <Stat
+          label={t`Memory in the VM`}
+          value={bytes(used)}
+          fraction={used / total}
+          detail={t`Used of ${bytes(total)}`}
+        />
       )}
       <Stat
-        label="Memory on the node"
+        label={t`Memory on the node`}
         value={bytes(running ? memhost : undefined)}
-        detail="Includes the hypervisor's overhead"
+        detail={t`Includes the hypervisor's overhead`}
       />
     </>
   );
@@ -132,26 +142,26 @@ export default function Summary({ guest }: { guest: Guest }) {
         </Notice>
       ))}
       <div class="stats">
-        <Stat label="CPU" fraction={running ? guest.cpu : undefined} detail={plural(maxcpu, "CPU")} />
+        <Stat label="CPU" fraction={running ? guest.cpu : undefined} detail={plural(maxcpu, msgid`# CPU`, `# CPUs`)} />
         {guest.type === "qemu" ? (
           <VmMemory guest={guest} running={running} />
         ) : (
           <>
             <Stat
-              label="Memory"
+              label={t`Memory`}
               value={bytes(running ? mem : undefined)}
               fraction={running ? mem / maxmem : undefined}
-              detail={`Limit: ${bytes(maxmem)}`}
+              detail={t`Limit: ${bytes(maxmem)}`}
             />
             <Stat
-              label="Root disk"
+              label={t`Root disk`}
               value={bytes(guest.disk || undefined)}
               fraction={guest.disk ? guest.disk / (guest.maxdisk ?? 0) : undefined}
-              detail={guest.maxdisk ? `Size: ${bytes(guest.maxdisk)}` : "No size limit"}
+              detail={guest.maxdisk ? t`Size: ${bytes(guest.maxdisk)}` : t`No size limit`}
             />
           </>
         )}
-        <Stat label="Uptime" value={duration(running ? guest.uptime : undefined)} detail={`On ${guest.node}`} />
+        <Stat label={t`Uptime`} value={duration(running ? guest.uptime : undefined)} detail={t`On ${guest.node}`} />
       </div>
       <Loaded query={config}>{(data) => <Details guest={guest} config={data} />}</Loaded>
       {!guest.template && !offline && <Graphs path={guestPath(guest)} graphs={graphs(guest)} />}

@@ -1,7 +1,9 @@
 /** The disks, networks, snapshots and backups on a guest's Summary. */
+
 import type { ComponentChildren } from "preact";
 import { type Guest, type Row, useApi } from "@/api";
-import { ago, compareText, dateTime, plural } from "@/lib/format";
+import { ago, compareText, dateTime } from "@/lib/format";
+import { msgid, plural, t } from "@/lib/i18n";
 import { plainText } from "@/lib/problems";
 import { can, guestPath, link } from "@/state";
 import { Badge, Card, Facts } from "@/ui";
@@ -20,18 +22,21 @@ export function Devices({ guest, config }: Props) {
     const entries = keys
       .filter((key) => pattern.test(key))
       .map((key) => [optionLabel(key, config[key]), <Described key={key} {...describeOption(key, config[key])} />]);
-    return entries.length ? Object.fromEntries(entries) : { [noun]: "None" };
+    return entries.length ? Object.fromEntries(entries) : { [noun]: t`None` };
   };
   return (
-    <Card title="Disks and networks" toolbar={<a href={link("guest", guest.vmid, "hardware")}>Edit hardware</a>}>
-      <Facts items={{ ...list(VOLUME_KEY, "Disks"), ...list(/^(net|ipconfig)\d+$/, "Networks") }} />
+    <Card
+      title={t`Disks and networks`}
+      toolbar={<a href={link("guest", guest.vmid, "hardware")}>{t`Edit hardware`}</a>}
+    >
+      <Facts items={{ ...list(VOLUME_KEY, t`Disks`), ...list(/^(net|ipconfig)\d+$/, t`Networks`) }} />
     </Card>
   );
 }
 
 function lastBackup(row: Row<"/cluster/backup-info/guests">): ComponentChildren {
   const time = row["last-success"];
-  return time ? `${dateTime(time)} (${ago(time).toLowerCase()})` : "None recorded";
+  return time ? `${dateTime(time)} (${ago(time).replace(/^./, (first) => first.toLowerCase())})` : t`None recorded`;
 }
 
 export function Protection({ guest }: { guest: Guest }) {
@@ -41,22 +46,24 @@ export function Protection({ guest }: { guest: Guest }) {
   const newest = snapshots?.toSorted((a, b) => (a.snaptime ?? 0) - (b.snaptime ?? 0)).at(-1);
   const coverage = useApi<Row<"/cluster/backup-info/guests">[]>("/cluster/backup-info/guests", { vmid });
   const backup = coverage.data?.find((row) => row.vmid === vmid);
-  const toolbar = can(`/vms/${vmid}`, "VM.Backup") && <a href={link("guest", vmid, "backups")}>Show backups</a>;
+  const toolbar = can(`/vms/${vmid}`, "VM.Backup") && <a href={link("guest", vmid, "backups")}>{t`Show backups`}</a>;
   return (
-    <Card title="Backups and snapshots" toolbar={toolbar}>
+    <Card title={t`Backups and snapshots`} toolbar={toolbar}>
       <Facts
         items={{
-          "Last backup": backup ? lastBackup(backup) : coverage.error ? "Unknown" : "…",
-          "Last attempt": backup?.["last-status"] === "failed" && (
+          [t`Last backup`]: backup ? lastBackup(backup) : coverage.error ? t`Unknown` : "…",
+          [t`Last attempt`]: backup?.["last-status"] === "failed" && (
             <>
-              <Badge tone="error">Failed</Badge> {plainText(backup["last-message"] ?? "")}
+              <Badge tone="error">{t`Failed`}</Badge> {plainText(backup["last-message"] ?? "")}
             </>
           ),
-          "Backup jobs": backup && (backup.jobs.join(", ") || "None"),
-          Snapshots: snapshots && (
-            <a href={link("guest", vmid, "snapshots")}>{newest ? plural(snapshots.length, "snapshot") : "None"}</a>
+          [t`Backup jobs`]: backup && (backup.jobs.join(", ") || t`None`),
+          [t`Snapshots`]: snapshots && (
+            <a href={link("guest", vmid, "snapshots")}>
+              {newest ? plural(snapshots.length, msgid`# snapshot`, `# snapshots`) : t`None`}
+            </a>
           ),
-          "Newest snapshot": newest && `${newest.name}, ${dateTime(newest.snaptime)}`,
+          [t`Newest snapshot`]: newest && `${newest.name}, ${dateTime(newest.snaptime)}`,
         }}
       />
     </Card>

@@ -1,8 +1,10 @@
 /** Actions on several guests at once. */
+
 import { signal } from "@preact/signals";
 import { type ApiRequest, errorText, type Guest, post, put, send } from "@/api";
 import { cliCommand } from "@/lib/cli";
-import { plural, splitList } from "@/lib/format";
+import { sentences, splitList } from "@/lib/format";
+import { msgid, plural, t } from "@/lib/i18n";
 import { can, guestLabel, guestPath, nodeOffline, onlineNodes } from "@/state";
 import { isUpid, waitForTask } from "@/state/tasks";
 import { type Action, type Field, openForm, Problem, Table, toast, type Values } from "@/ui";
@@ -20,7 +22,7 @@ interface Operation {
 }
 
 const PARALLEL = 4;
-const DONE = "Done";
+const DONE = t`Done`;
 
 function power(label: string, verb: string, from: string, warning?: string): Operation {
   return {
@@ -32,40 +34,40 @@ function power(label: string, verb: string, from: string, warning?: string): Ope
 }
 
 const OPERATIONS: Operation[] = [
-  power("Start", "start", "stopped"),
-  power("Shut down", "shutdown", "running"),
-  power("Reboot", "reboot", "running"),
+  power(t`Start`, "start", "stopped"),
+  power(t`Shut down`, "shutdown", "running"),
+  power(t`Reboot`, "reboot", "running"),
   {
-    label: "Migrate",
+    label: t`Migrate`,
     privilege: "VM.Migrate",
     fields: [
       {
         name: "target",
-        label: "Target node",
+        label: t`Target node`,
         required: true,
         options: () => onlineNodes.value,
-        hint: "Running containers are restarted.",
+        hint: t`Running containers are restarted.`,
       },
     ],
     request: (guest, values) => guest.node !== values.target && migrationRequest(guest, values),
   },
   {
-    label: "Tag",
+    label: t`Tag`,
     privilege: "VM.Config.Options",
-    fields: [{ ...TAGS, label: "Tags to add", required: true }],
+    fields: [{ ...TAGS, label: t`Tags to add`, required: true }],
     request: (guest, { tags }) =>
       put(configPath(guest), { tags: [...new Set(splitList([guest.tags, tags]))].join(";") }),
   },
   power(
-    "Stop",
+    t`Stop`,
     "stop",
     "running",
-    "The guests are powered off immediately. Data that they have not written to disk is lost.",
+    t`The guests are powered off immediately. Data that they have not written to disk is lost.`,
   ),
 ];
 
 function openBulk({ label, warning, fields, request }: Operation, selected: Guest[]) {
-  const title = `${label} ${plural(selected.length, "guest")}`;
+  const title = `${label} ${plural(selected.length, msgid`# guest`, `# guests`)}`;
   const results = signal<Record<number, string>>({});
   const failures = new Set<number>();
   const report = (guest: Guest, text: string) => {
@@ -74,12 +76,12 @@ function openBulk({ label, warning, fields, request }: Operation, selected: Gues
   // Stopping is the only operation that a lock allows.
   const obstacle = (guest: Guest) =>
     nodeOffline(guest.node) ??
-    (guest.lock && label !== "Stop" && !(label === "Start" && guest.lock === "suspended")
-      ? `The guest is locked (${guest.lock})`
+    (guest.lock && label !== t`Stop` && !(label === t`Start` && guest.lock === "suspended")
+      ? t`The guest is locked (${guest.lock})`
       : undefined);
   const outcome = (guest: Guest, values: Values) =>
     results.value[guest.vmid] ??
-    (obstacle(guest) ? `Skipped: ${obstacle(guest)}` : request(guest, values) ? "Ready" : "Nothing to do");
+    (obstacle(guest) ? t`Skipped: ${obstacle(guest)}` : request(guest, values) ? t`Ready` : t`Nothing to do`);
   const remaining = (values: Values) =>
     selected.flatMap((guest) => {
       const pending = results.value[guest.vmid] !== DONE && !obstacle(guest) && request(guest, values);
@@ -92,7 +94,7 @@ function openBulk({ label, warning, fields, request }: Operation, selected: Gues
     async function work() {
       for (const { guest, pending } of queue) {
         failures.delete(guest.vmid);
-        report(guest, "Running…");
+        report(guest, t`Running…`);
         try {
           const response = await send(pending);
           if (isUpid(response)) await waitForTask(response);
@@ -105,9 +107,10 @@ function openBulk({ label, warning, fields, request }: Operation, selected: Gues
     }
     await Promise.all(Array.from({ length: PARALLEL }, work));
     const failed = remaining(values).map(({ guest }) => guest.vmid);
-    if (failed.length) throw new Error(`${plural(failed.length, "guest")} failed: ${failed.join(", ")}`);
+    if (failed.length)
+      throw new Error(t`${plural(failed.length, msgid`# guest`, `# guests`)} failed: ${failed.join(", ")}`);
     const skipped = selected.filter(obstacle).length;
-    toast(skipped ? `${title}: ${skipped} skipped` : `${title}: done`, skipped ? "warning" : "ok");
+    toast(skipped ? t`${title}: ${skipped} skipped` : t`${title}: done`, skipped ? "warning" : "ok");
   }
 
   return openForm({
@@ -116,7 +119,7 @@ function openBulk({ label, warning, fields, request }: Operation, selected: Gues
     submit,
     submitLabel: label,
     danger: Boolean(warning),
-    intro: `${warning ?? ""} Keep this browser tab open until all guests are done.`,
+    intro: sentences(warning, t`Keep this browser tab open until all guests are done.`),
     cli: (values) =>
       remaining(values)
         .map(({ pending }) => cliCommand(pending))
@@ -125,9 +128,9 @@ function openBulk({ label, warning, fields, request }: Operation, selected: Gues
       <Table
         query={{ data: selected }}
         columns={[
-          { title: "Guest", value: guestLabel },
+          { title: t`Guest`, value: guestLabel },
           {
-            title: "Result",
+            title: t`Result`,
             wrap: true,
             value: (guest) => outcome(guest, values),
             render: (guest) =>
@@ -146,7 +149,7 @@ export function bulkActions(selected: Guest[]): Action[] {
       label: operation.label,
       danger: Boolean(operation.warning),
       disabled: denied
-        ? `Requires ${operation.privilege} on /vms/${denied.vmid}`
+        ? t`Requires ${operation.privilege} on /vms/${denied.vmid}`
         : selected.every(({ node }) => nodeOffline(node)) && nodeOffline(selected[0].node),
       run: () => openBulk(operation, selected),
     };

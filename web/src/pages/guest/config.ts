@@ -1,6 +1,8 @@
 /** Reading and editing a guest's config. A field named `net0.bridge` edits one property of the option `net0`. */
+
 import { type Guest, get, put } from "@/api";
 import { splitList } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { formatProperties, parseProperties } from "@/lib/properties";
 import { guestLabel, guestPath, needs, onlineNodes } from "@/state";
 import { changedValues, type Field, openForm, updateParams, type Values } from "@/ui";
@@ -12,9 +14,9 @@ export const DRIVE_KEY = new RegExp(`^(${DRIVE_BUSES})\\d+$`);
 export const VOLUME_KEY = new RegExp(`^((${DRIVE_BUSES}|efidisk|tpmstate|mp|unused)\\d+|rootfs)$`);
 export const NIC_MODELS: Record<string, string> = {
   virtio: "VirtIO",
-  e1000: "Intel E1000",
-  e1000e: "Intel E1000E",
-  rtl8139: "Realtek RTL8139",
+  e1000: t`Intel E1000`,
+  e1000e: t`Intel E1000E`,
+  rtl8139: t`Realtek RTL8139`,
   vmxnet3: "VMware vmxnet3",
 };
 const MAC_ADDRESS = /^\w\w(:\w\w){5}$/;
@@ -46,14 +48,14 @@ export const isDisk = (key: string, value: unknown) =>
 /** Return the reason why the guest cannot be changed with this privilege. "" stands for host-level options. */
 export function blocked(guest: Guest, privilege: string): string | undefined {
   const denied = privilege ? needs(`/vms/${guest.vmid}`, privilege) : needs("/", "Sys.Modify");
-  if (!denied && !onlineNodes.value.includes(guest.node)) return `Node ${guest.node} is offline`;
-  return denied ?? (guest.lock && `The guest is locked (${guest.lock})`);
+  if (!denied && !onlineNodes.value.includes(guest.node)) return t`Node ${guest.node} is offline`;
+  return denied ?? (guest.lock && t`The guest is locked (${guest.lock})`);
 }
 
 /** Open a dialog for a device with the latest config, so that it names what the request will act on. */
 export async function withDevice(guest: Guest, key: string, open: (config: Config) => unknown) {
   const config = await loadConfig(guest);
-  if (!(key in config)) throw new Error(`${key} has been removed, or its removal is pending`);
+  if (!(key in config)) throw new Error(t`${key} has been removed, or its removal is pending`);
   return open(config);
 }
 
@@ -123,7 +125,7 @@ export function collapse(values: Values, config: Values = {}): Values {
 }
 
 /** Refuse a comma, which would end the property and start another. */
-export const commaError = (value: unknown) => String(value).includes(",") && "This cannot contain a comma.";
+export const commaError = (value: unknown) => String(value).includes(",") && t`This cannot contain a comma.`;
 
 export const withErrorKeys = (fields: Field[]): Field[] =>
   fields.map((field) => ({
@@ -138,7 +140,7 @@ function keepingUnset(field: Field): Field {
   if (!property || !field.required || !field.options || field.type) return field;
   return {
     ...field,
-    override: (values) => (parseOption(key, values[key])[property] ? {} : { required: false, placeholder: "Not set" }),
+    override: (values) => (parseOption(key, values[key])[property] ? {} : { required: false, placeholder: t`Not set` }),
   };
 }
 

@@ -1,5 +1,7 @@
 /** Guest options in words: a short text, and a chip for each further property. No property is left out. */
-import { bytes, capitalize, plural, splitList, yesNo } from "@/lib/format";
+
+import { bytes, capitalize, sequence, splitList, yesNo } from "@/lib/format";
+import { msgid, plural, t } from "@/lib/i18n";
 import { type Field, isChecked, toChoice, volumeLabel } from "@/ui";
 import { type Config, NIC_MODELS, optionOf, parseOption, stem, VOLUME_KEY } from "./config";
 import { deviceOf } from "./devices";
@@ -16,35 +18,35 @@ export interface Description {
 type Properties = Record<string, string>;
 
 const LABELS: Record<string, string> = {
-  agent: "QEMU guest agent",
-  arch: "Architecture",
-  autosnapshot: "Automatic snapshots",
-  balloon: "Minimum memory",
-  bios: "Firmware",
-  boot: "Boot order",
-  cicustom: "Custom snippets",
-  cipassword: "Cloud-init password",
-  ciuser: "Cloud-init user",
-  cmode: "Console mode",
-  cpu: "CPU type",
-  cpulimit: "CPU limit",
-  cpuunits: "CPU weight",
-  description: "Notes",
-  hookscript: "Hook script",
-  localtime: "Clock in local time",
-  nameserver: "DNS servers",
+  agent: t`QEMU guest agent`,
+  arch: t`Architecture`,
+  autosnapshot: t`Automatic snapshots`,
+  balloon: t`Minimum memory`,
+  bios: t`Firmware`,
+  boot: t`Boot order`,
+  cicustom: t`Custom snippets`,
+  cipassword: t`Cloud-init password`,
+  ciuser: t`Cloud-init user`,
+  cmode: t`Console mode`,
+  cpu: t`CPU type`,
+  cpulimit: t`CPU limit`,
+  cpuunits: t`CPU weight`,
+  description: t`Notes`,
+  hookscript: t`Hook script`,
+  localtime: t`Clock in local time`,
+  nameserver: t`DNS servers`,
   numa: "NUMA",
-  onboot: "Start at boot",
-  ostype: "Operating system",
-  parent: "Latest snapshot",
-  scsihw: "SCSI controller",
-  searchdomain: "DNS domain",
+  onboot: t`Start at boot`,
+  ostype: t`Operating system`,
+  parent: t`Latest snapshot`,
+  scsihw: t`SCSI controller`,
+  searchdomain: t`DNS domain`,
   smbios1: "SMBIOS",
-  sshkeys: "SSH public keys",
-  startup: "Start order",
-  timezone: "Time zone",
-  vga: "Display",
-  vmgenid: "Generation ID",
+  sshkeys: t`SSH public keys`,
+  startup: t`Start order`,
+  timezone: t`Time zone`,
+  vga: t`Display`,
+  vmgenid: t`Generation ID`,
 };
 const FLAGS = /^(acpi|ciupgrade|kvm|localtime|numa|onboot|protection|tablet|template|unprivileged)$/;
 const HAS_PROPERTIES = /^(audio|autosnapshot|cicustom|dev|features|hostpci|ipconfig|rng|smbios|startup|usb|watchdog)$/;
@@ -52,42 +54,42 @@ const SELECTS = [FIRMWARE, OS_TYPE, SCSI_CONTROLLER];
 
 /** The chips of a switch when it is on and when it is off. "" is the default, which needs none. */
 const SWITCHES: Record<string, [string, string]> = {
-  backup: ["In backups", "Not in backups"],
-  discard: ["Discard", ""],
-  firewall: ["Firewall", ""],
+  backup: [t`In backups`, t`Not in backups`],
+  discard: [t`Discard`, ""],
+  firewall: [t`Firewall`, ""],
   fuse: ["FUSE", ""],
-  iothread: ["I/O thread", ""],
-  link_down: ["Disconnected", ""],
-  nesting: ["Nesting", ""],
-  pcie: ["PCI Express", ""],
-  "pre-enrolled-keys": ["Secure Boot", ""],
-  replicate: ["", "Not replicated"],
-  ro: ["Read-only", ""],
-  rombar: ["", "No ROM"],
+  iothread: [t`I/O thread`, ""],
+  link_down: [t`Disconnected`, ""],
+  nesting: [t`Nesting`, ""],
+  pcie: [t`PCI Express`, ""],
+  "pre-enrolled-keys": [t`Secure Boot`, ""],
+  replicate: ["", t`Not replicated`],
+  ro: [t`Read-only`, ""],
+  rombar: ["", t`No ROM`],
   ssd: ["SSD", ""],
 };
 /** The chip of a property, with % for its value. */
 const CHIPS: Record<string, string> = {
-  down: "Shutdown timeout % s",
-  efitype: "Firmware size %",
+  down: t`Shutdown timeout % s`,
+  efitype: t`Firmware size %`,
   format: "%",
-  gw: "Gateway %",
-  gw6: "Gateway %",
+  gw: t`Gateway %`,
+  gw6: t`Gateway %`,
   hwaddr: "%",
-  iops_rd: "Reads % IOPS",
-  iops_wr: "Writes % IOPS",
+  iops_rd: t`Reads % IOPS`,
+  iops_wr: t`Writes % IOPS`,
   ip: "IPv4 %",
   ip6: "IPv6 %",
   macaddr: "%",
-  mbps_rd: "Reads % MB/s",
-  mbps_wr: "Writes % MB/s",
+  mbps_rd: t`Reads % MB/s`,
+  mbps_wr: t`Writes % MB/s`,
   memory: "% MiB",
   mountoptions: "%",
   mtu: "MTU %",
-  queues: "% queues",
-  rate: "Limit % MB/s",
+  queues: t`% queues`,
+  rate: t`Limit % MB/s`,
   tag: "VLAN %",
-  up: "Delay % s",
+  up: t`Delay % s`,
   uuid: "UUID %",
 };
 
@@ -111,7 +113,7 @@ const labelIn = ({ options }: Field, value: string) =>
 export function machineText(type: string): string {
   const [, chipset, version] = type.match(/^(?:pc-)?(i440fx|q35|pc)(?:-(.+))?$/) ?? [];
   return chipset
-    ? `${CHIPSETS[chipset === "q35" ? "q35" : "pc"]}, ${version ? `version ${version}` : "latest version"}`
+    ? `${CHIPSETS[chipset === "q35" ? "q35" : "pc"]}, ${version ? t`version ${version}` : t`latest version`}`
     : type;
 }
 
@@ -121,21 +123,21 @@ function describeVolume(
 ): Description {
   const [storage, name] = file.startsWith("/") ? [] : file.split(":");
   const chips = chipsOf(rest);
-  if (/(^|vm-\d+-)cloudinit/.test(name?.replace(/.*\//, "") ?? "")) return { text: `On ${storage}`, chips };
+  if (/(^|vm-\d+-)cloudinit/.test(name?.replace(/.*\//, "") ?? "")) return { text: t`On ${storage}`, chips };
   if (media === "cdrom")
-    return { text: { none: "No medium", cdrom: "The node's drive" }[file] ?? volumeLabel(file), chips };
+    return { text: { none: t`No medium`, cdrom: t`The node's drive` }[file] ?? volumeLabel(file), chips };
   const isNew = /^[\d.]+$/.test(name ?? "");
   // The number in a request for an EFI disk or a TPM is not its size.
   const amount = isNew ? (/^(efi|tpm)/.test(key) ? undefined : sizeBytes(`${name}G`)) : sizeBytes(size);
-  const place = amount ? `${bytes(amount)} on ${storage}` : isNew ? `On ${storage}` : volumeLabel(file);
-  const text = source ? `A copy of ${volumeLabel(source)}, stored on ${storage}` : name ? place : `Host path ${file}`;
+  const place = amount ? t`${bytes(amount)} on ${storage}` : isNew ? t`On ${storage}` : volumeLabel(file);
+  const text = source ? t`A copy of ${volumeLabel(source)}, stored on ${storage}` : name ? place : t`Host path ${file}`;
   const format = rest.format ? undefined : name?.match(/\.(qcow2|raw|vmdk)$/)?.[1];
-  return { text: mp ? `${text}, at ${mp}` : text, chips: format && amount ? [format, ...chips] : chips };
+  return { text: mp ? t`${text}, at ${mp}` : text, chips: format && amount ? [format, ...chips] : chips };
 }
 
 function describeNic({ model, name, bridge, type: _type, ...rest }: Properties): Description {
-  const device = name ?? NIC_MODELS[model] ?? model ?? "Device";
-  return { text: bridge ? `${device} on ${bridge}` : `${device} without a bridge`, chips: chipsOf(rest) };
+  const device = name ?? NIC_MODELS[model] ?? model ?? t`Device`;
+  return { text: bridge ? t`${device} on ${bridge}` : t`${device} without a bridge`, chips: chipsOf(rest) };
 }
 
 export function describeOption(key: string, value: unknown): Description {
@@ -154,7 +156,7 @@ export function describeOption(key: string, value: unknown): Description {
   if (/^(memory|balloon|swap)$/.test(key)) return { text: mebibytes(text) };
   if (key === "tags") return { text: "", chips: splitList(text), areTags: true };
   if (key === "hotplug") return /^[01]$/.test(text) ? { text: yesNo(text) } : { text: "", chips: splitList(text) };
-  if (key === "boot") return { text: properties.order ? splitList(properties.order).join(", then ") : text };
+  if (key === "boot") return { text: properties.order ? sequence(splitList(properties.order)) : text };
   if (key === "agent") return lead("enabled", (enabled) => yesNo(isChecked(enabled)));
   if (key === "cpu") return lead("cputype");
   if (key === "machine") return lead("type", machineText);
@@ -164,7 +166,7 @@ export function describeOption(key: string, value: unknown): Description {
 }
 
 export function optionLabel(key: string, value?: unknown): string {
-  const label = deviceOf(key, value)?.label ?? (stem(key) === "ipconfig" && "IP configuration");
+  const label = deviceOf(key, value)?.label ?? (stem(key) === "ipconfig" && t`IP configuration`);
   return label ? `${label} (${key})` : (LABELS[key] ?? capitalize(key.replaceAll("_", " ")));
 }
 
@@ -182,10 +184,10 @@ export function describeFields(fields: Field[], config: Config): Description {
 const present = (...chips: unknown[]) => chips.filter(Boolean).map(String);
 
 export function describeMemory({ memory = 512, balloon, shares, swap }: Config): Description {
-  const minimum = balloon !== undefined && (Number(balloon) ? `At least ${mebibytes(balloon)}` : "No ballooning");
+  const minimum = balloon !== undefined && (Number(balloon) ? t`At least ${mebibytes(balloon)}` : t`No ballooning`);
   return {
     text: mebibytes(memory),
-    chips: present(minimum, shares !== undefined && `Shares ${shares}`, Number(swap) && `${mebibytes(swap)} swap`),
+    chips: present(minimum, shares !== undefined && t`Shares ${shares}`, Number(swap) && t`${mebibytes(swap)} swap`),
   };
 }
 
@@ -193,16 +195,16 @@ export function describeCpu(
   { cores, sockets, cpu, cpulimit, cpuunits, vcpus, numa }: Config,
   type: string,
 ): Description {
-  const count = Number(cores) || type === "qemu" ? plural(Number(cores ?? 1), "core") : "All cores";
+  const count = Number(cores) || type === "qemu" ? plural(Number(cores ?? 1), msgid`# core`, `# cores`) : t`All cores`;
   const model = describeOption("cpu", cpu);
   return {
-    text: Number(sockets) > 1 ? `${sockets} sockets of ${count}` : count,
+    text: Number(sockets) > 1 ? t`${sockets} sockets of ${count}` : count,
     chips: present(
       model.text,
       ...(model.chips ?? []),
-      vcpus && `${vcpus} active`,
-      Number(cpulimit) && `Limit ${cpulimit}`,
-      cpuunits && `Weight ${cpuunits}`,
+      vcpus && t`${vcpus} active`,
+      Number(cpulimit) && t`Limit ${cpulimit}`,
+      cpuunits && t`Weight ${cpuunits}`,
       isChecked(numa) && "NUMA",
     ),
   };

@@ -1,4 +1,5 @@
 /** The device types of the hardware page. */
+
 import {
   Cable,
   CircuitBoard,
@@ -15,6 +16,7 @@ import {
   Volume2,
 } from "lucide-preact";
 import type { Guest } from "@/api";
+import { t } from "@/lib/i18n";
 import { type Field, labelled, listOptions, volumeOptions } from "@/ui";
 import { DRIVE_KEY, stem } from "./config";
 import { CACHE, IO_THREAD, SSD } from "./diskFields";
@@ -48,15 +50,15 @@ const limit = (name: string, label: string): Field => ({
   type: "number",
   decimal: name.startsWith("mbps"),
   min: 0,
-  placeholder: "Unlimited",
+  placeholder: t`Unlimited`,
   advanced: true,
 });
 
-const VOLUME: Field = { name: "file", label: "Volume", readOnly: true, wide: true };
-const REPLICATE = checkbox("replicate", "Include in replication", { default: 1, advanced: true });
+const VOLUME: Field = { name: "file", label: t`Volume`, readOnly: true, wide: true };
+const REPLICATE = checkbox("replicate", t`Include in replication`, { default: 1, advanced: true });
 const MOUNT_OPTIONS: Field = {
   name: "mountoptions",
-  label: "Mount options",
+  label: t`Mount options`,
   type: "multiselect",
   separator: ";",
   options: ["discard", "lazytime", "noatime", "nodev", "noexec", "nosuid"],
@@ -67,18 +69,18 @@ const diskSettings = (bus: string): Field[] => [
   CACHE,
   {
     name: "discard",
-    label: "Discard",
-    options: labelled({ on: "Return freed blocks", ignore: "Off" }),
-    placeholder: "Default (off)",
+    label: t`Discard`,
+    options: labelled({ on: t`Return freed blocks`, ignore: t`Off` }),
+    placeholder: t`Default (off)`,
   },
-  checkbox("backup", "Include in backups", { default: 1 }),
+  checkbox("backup", t`Include in backups`, { default: 1 }),
   ...[IO_THREAD, SSD].filter((field) => field.when?.({ bus })).map(({ when: _when, ...field }) => field),
   REPLICATE,
-  checkbox("ro", "Read-only", { advanced: true, when: () => bus === "scsi" || bus === "virtio" }),
-  limit("mbps_rd", "Read limit (MB/s)"),
-  limit("mbps_wr", "Write limit (MB/s)"),
-  limit("iops_rd", "Read limit (IOPS)"),
-  limit("iops_wr", "Write limit (IOPS)"),
+  checkbox("ro", t`Read-only`, { advanced: true, when: () => bus === "scsi" || bus === "virtio" }),
+  limit("mbps_rd", t`Read limit (MB/s)`),
+  limit("mbps_wr", t`Write limit (MB/s)`),
+  limit("iops_rd", t`Read limit (IOPS)`),
+  limit("iops_wr", t`Write limit (IOPS)`),
 ];
 
 function volume(label: string, icon: LucideIcon, ...fields: Field[]): Device {
@@ -91,119 +93,124 @@ function volume(label: string, icon: LucideIcon, ...fields: Field[]): Device {
 }
 
 export const DEVICES: Record<string, Device> = {
-  disk: { ...volume("Disk", HardDrive), fields: (key) => propertiesOf(key, diskSettings(stem(key))) },
-  rootfs: volume("Root disk", HardDrive, MOUNT_OPTIONS, REPLICATE),
+  disk: { ...volume(t`Disk`, HardDrive), fields: (key) => propertiesOf(key, diskSettings(stem(key))) },
+  rootfs: volume(t`Root disk`, HardDrive, MOUNT_OPTIONS, REPLICATE),
   mp: volume(
-    "Mount point",
+    t`Mount point`,
     HardDrive,
-    { name: "mp", label: "Path in the container", required: true },
-    checkbox("backup", "Include in backups"),
-    checkbox("ro", "Read-only"),
+    { name: "mp", label: t`Path in the container`, required: true },
+    checkbox("backup", t`Include in backups`),
+    checkbox("ro", t`Read-only`),
     MOUNT_OPTIONS,
     REPLICATE,
   ),
-  efidisk: volume("EFI disk", HardDrive),
+  efidisk: volume(t`EFI disk`, HardDrive),
   tpmstate: volume("TPM", ShieldCheck),
-  cloudinit: volume("Cloud-init drive", Cloud),
+  cloudinit: volume(t`Cloud-init drive`, Cloud),
   cdrom: {
-    label: "CD/DVD drive",
+    label: t`CD/DVD drive`,
     icon: Disc,
     privilege: "VM.Config.CDROM",
     base: "media=cdrom",
     fields: (key, guest) => [
       {
         name: `${key}.file`,
-        label: "ISO image",
+        label: t`ISO image`,
         required: true,
-        options: async () => [{ value: "none", label: "No medium" }, ...(await volumeOptions(guest.node, "iso"))],
+        options: async () => [{ value: "none", label: t`No medium` }, ...(await volumeOptions(guest.node, "iso"))],
       },
     ],
   },
   net: {
-    label: "Network device",
+    label: t`Network device`,
     icon: Network,
     privilege: "VM.Config.Network",
     initial: { firewall: 1 },
     fields: (key, guest) => nicFields(guest.type, key, guest.node),
   },
   usb: {
-    label: "USB device",
+    label: t`USB device`,
     icon: Usb,
     privilege: "VM.Config.HWType",
     fields: (key, guest) => hostDeviceFields("usb", key, guest.node),
   },
   hostpci: {
-    label: "PCI device",
+    label: t`PCI device`,
     icon: CircuitBoard,
     privilege: "VM.Config.HWType",
     fields: (key, guest) => [
       ...hostDeviceFields("pci", key, guest.node),
-      checkbox(`${key}.pcie`, "PCI Express (Q35 only)"),
-      checkbox(`${key}.rombar`, "Expose the device's ROM", { implied: 1, advanced: true }),
+      checkbox(`${key}.pcie`, t`PCI Express (Q35 only)`),
+      checkbox(`${key}.rombar`, t`Expose the device's ROM`, { implied: 1, advanced: true }),
     ],
   },
   virtiofs: {
-    label: "Shared directory",
+    label: t`Shared directory`,
     icon: Folder,
     privilege: "VM.Config.Disk",
     fields: properties(
-      { name: "dirid", label: "Directory mapping", required: true, options: listOptions("/cluster/mapping/dir", "id") },
-      { name: "cache", label: "Cache", placeholder: "Default (auto)", options: ["auto", "always", "never"] },
-      checkbox("expose-xattr", "Extended attributes"),
+      {
+        name: "dirid",
+        label: t`Directory mapping`,
+        required: true,
+        options: listOptions("/cluster/mapping/dir", "id"),
+      },
+      { name: "cache", label: t`Cache`, placeholder: t`Default (auto)`, options: ["auto", "always", "never"] },
+      checkbox("expose-xattr", t`Extended attributes`),
     ),
   },
   serial: {
-    label: "Serial port",
+    label: t`Serial port`,
     icon: Cable,
     privilege: "VM.Config.HWType",
-    fields: (key) => [{ name: key, label: "Connection", required: true, options: ["socket"] }],
+    fields: (key) => [{ name: key, label: t`Connection`, required: true, options: ["socket"] }],
   },
   rng: {
-    label: "Random number generator",
+    label: t`Random number generator`,
     icon: Dices,
     privilege: "VM.Config.HWType",
     fields: properties({
       name: "source",
-      label: "Source",
+      label: t`Source`,
       required: true,
       options: ["/dev/urandom", "/dev/random", "/dev/hwrng"],
     }),
   },
   audio: {
-    label: "Audio device",
+    label: t`Audio device`,
     icon: Volume2,
     privilege: "VM.Config.HWType",
     fields: properties(
-      { name: "device", label: "Model", required: true, options: ["ich9-intel-hda", "intel-hda", "AC97"] },
-      { name: "driver", label: "Back end", required: true, options: ["none", "spice"] },
+      { name: "device", label: t`Model`, required: true, options: ["ich9-intel-hda", "intel-hda", "AC97"] },
+      { name: "driver", label: t`Back end`, required: true, options: ["none", "spice"] },
     ),
   },
   watchdog: {
-    label: "Watchdog",
+    label: t`Watchdog`,
     icon: Dog,
     privilege: "VM.Config.HWType",
     fields: properties(
-      { name: "model", label: "Model", required: true, options: ["i6300esb", "ib700"] },
+      { name: "model", label: t`Model`, required: true, options: ["i6300esb", "ib700"] },
       {
         name: "action",
-        label: "Action on expiry",
-        placeholder: "Default (reset)",
+        label: t`Action on expiry`,
+        placeholder: t`Default (reset)`,
         options: ["reset", "shutdown", "poweroff", "pause", "none"],
       },
     ),
   },
   dev: {
-    label: "Host device",
+    label: t`Host device`,
     icon: Cable,
     privilege: "",
     fields: properties(
-      { name: "path", label: "Path", required: true, placeholder: "/dev/net/tun" },
-      { name: "mode", label: "Mode" },
+      { name: "path", label: t`Path`, required: true, placeholder: "/dev/net/tun" },
+      { name: "mode", label: t`Mode` },
       { name: "uid", label: "UID", type: "number" },
       { name: "gid", label: "GID", type: "number" },
     ),
   },
-  unused: volume("Unused disk", HardDrive),
+  unused: volume(t`Unused disk`, HardDrive),
 };
 
 export function deviceOf(key: string, value: unknown): Device | undefined {

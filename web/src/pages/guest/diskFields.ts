@@ -1,4 +1,5 @@
 /** The fields of a new VM disk, for the wizard and the Hardware page. */
+import { t } from "@/lib/i18n";
 import { formatProperties } from "@/lib/properties";
 import { storages } from "@/state";
 import { type Field, isChecked, labelled, type Values, volumeOptions } from "@/ui";
@@ -9,25 +10,25 @@ const FILE_STORAGES = ["dir", "nfs", "cifs", "cephfs"];
 
 export const CACHE: Field = {
   name: "cache",
-  label: "Cache",
-  placeholder: "Default (no cache)",
+  label: t`Cache`,
+  placeholder: t`Default (no cache)`,
   options: labelled({
-    none: "No cache",
-    directsync: "Direct sync",
-    writethrough: "Write through",
-    writeback: "Write back",
-    unsafe: "Write back, unsafe",
+    none: t`No cache`,
+    directsync: t`Direct sync`,
+    writethrough: t`Write through`,
+    writeback: t`Write back`,
+    unsafe: t`Write back, unsafe`,
   }),
 };
 export const SSD: Field = {
   name: "ssd",
-  label: "SSD emulation",
+  label: t`SSD emulation`,
   type: "checkbox",
   when: ({ bus }) => bus !== "virtio",
 };
 export const IO_THREAD: Field = {
   name: "iothread",
-  label: "I/O thread",
+  label: t`I/O thread`,
   type: "checkbox",
   when: ({ bus }) => bus === "scsi" || bus === "virtio",
 };
@@ -35,9 +36,9 @@ export const IO_THREAD: Field = {
 /** The image format, offered only if the storage that `storageOf` returns has a choice. */
 export const formatField = (storageOf: (values: Values) => unknown = ({ storage }) => storage): Field => ({
   name: "format",
-  label: "Format",
-  placeholder: "The storage's default",
-  options: labelled({ qcow2: "QCOW2, with snapshots", raw: "Raw", vmdk: "VMDK" }),
+  label: t`Format`,
+  placeholder: t`The storage's default`,
+  options: labelled({ qcow2: t`QCOW2, with snapshots`, raw: t`Raw`, vmdk: "VMDK" }),
   when: (values) =>
     storages.value.some(
       ({ storage, plugintype = "" }) => storage === storageOf(values) && FILE_STORAGES.includes(plugintype),
@@ -46,7 +47,7 @@ export const formatField = (storageOf: (values: Values) => unknown = ({ storage 
 
 export const importField = (node?: string): Field => ({
   name: "source",
-  label: "Disk image",
+  label: t`Disk image`,
   wide: true,
   dependsOn: ["node"],
   // An appliance has a whole VM, and its own dialog.
@@ -62,8 +63,8 @@ export const newDiskFields = (node?: string): Field[] => [
   { ...CACHE, advanced: true },
   { ...SSD, advanced: true },
   { ...IO_THREAD, advanced: true },
-  { name: "backup", label: "Include in backups", type: "checkbox", default: 1, advanced: true },
-  { name: "discard", label: "Return freed blocks to the storage (discard)", type: "checkbox", default: 1 },
+  { name: "backup", label: t`Include in backups`, type: "checkbox", default: 1, advanced: true },
+  { name: "discard", label: t`Return freed blocks to the storage (discard)`, type: "checkbox", default: 1 },
 ];
 
 /** Return the option value that creates the disk of `newDiskFields` and `importField`. */

@@ -1,6 +1,8 @@
 /** Dialogs that add, resize, move and remove a guest's volumes. */
+
 import { type Guest, type Params, post, put } from "@/api";
 import { bytes } from "@/lib/format";
+import { jt, t } from "@/lib/i18n";
 import { guestLabel, guestPath, guests } from "@/state";
 import { type Action, confirmAction, type Field, Notice, openForm, type Values, volumeLabel } from "@/ui";
 import { numberError } from "@/ui/validation";
@@ -12,7 +14,7 @@ import { diskName, Losses, protection } from "./losses";
 
 const MOUNT_PATH: Field = {
   name: "mp",
-  label: "Path in the container",
+  label: t`Path in the container`,
   required: true,
   placeholder: "/srv/data",
   validate: commaError,
@@ -27,8 +29,8 @@ function addVolume(guest: Guest, title: string, fields: Field[], options: (value
   return openForm({
     title: `${title}: ${guestLabel(guest)}`,
     fields,
-    submitLabel: "Add",
-    done: `${guestLabel(guest)} has the new volume.`,
+    submitLabel: t`Add`,
+    done: t`${guestLabel(guest)} has the new volume.`,
     load: () => loadConfig(guest),
     request: (values, config) => method(configPath(guest), { ...options(values, config), digest: config.digest }),
   });
@@ -41,36 +43,36 @@ function placed(volume: string, { bus, mp = "", backup = 1 }: Values, config: Va
 const placedDisk = (values: Values, config: Values) => placed(newDisk(values), values, config);
 
 export function addDisk(guest: Guest) {
-  if (guest.type === "qemu") return addVolume(guest, "Add disk", newDiskFields(guest.node), placedDisk);
-  const backup: Field = { name: "backup", label: "Include in backups", type: "checkbox", default: 1 };
+  if (guest.type === "qemu") return addVolume(guest, t`Add disk`, newDiskFields(guest.node), placedDisk);
+  const backup: Field = { name: "backup", label: t`Include in backups`, type: "checkbox", default: 1 };
   const fields = [storageOf(guest), { ...DISK_SIZE, default: 8 }, MOUNT_PATH, backup];
-  return addVolume(guest, "Add mount point", fields, (values, config) =>
+  return addVolume(guest, t`Add mount point`, fields, (values, config) =>
     placed(`${values.storage}:${values.size}`, values, config),
   );
 }
 
 export function importDisk(guest: Guest) {
   const settings = newDiskFields(guest.node).filter(({ name }) => name !== "size");
-  return addVolume(guest, "Import disk", [{ ...importField(guest.node), required: true }, ...settings], placedDisk);
+  return addVolume(guest, t`Import disk`, [{ ...importField(guest.node), required: true }, ...settings], placedDisk);
 }
 
 export const attachDisk = (guest: Guest, volume: string) =>
-  addVolume(guest, `Attach ${volumeLabel(volume)}`, [placeField(guest)], (values, config) =>
+  addVolume(guest, t`Attach ${volumeLabel(volume)}`, [placeField(guest)], (values, config) =>
     placed(volume, values, config),
   );
 
 export function addEfiDisk(guest: Guest) {
-  const secure: Field = { name: "keys", label: "Enrol the Secure Boot keys", type: "checkbox", default: 1 };
-  return addVolume(guest, "Add EFI disk", [storageOf(guest), secure], ({ storage, keys }) => ({
+  const secure: Field = { name: "keys", label: t`Enrol the Secure Boot keys`, type: "checkbox", default: 1 };
+  return addVolume(guest, t`Add EFI disk`, [storageOf(guest), secure], ({ storage, keys }) => ({
     efidisk0: `${storage}:1,efitype=4m,pre-enrolled-keys=${keys}`,
   }));
 }
 
 export const addTpm = (guest: Guest) =>
-  addVolume(guest, "Add TPM", [storageOf(guest)], ({ storage }) => ({ tpmstate0: `${storage}:1,version=v2.0` }));
+  addVolume(guest, t`Add TPM`, [storageOf(guest)], ({ storage }) => ({ tpmstate0: `${storage}:1,version=v2.0` }));
 
 export const addCloudInitDrive = (guest: Guest) =>
-  addVolume(guest, "Add cloud-init drive", [storageOf(guest), DISK_BUS], (values, config) =>
+  addVolume(guest, t`Add cloud-init drive`, [storageOf(guest), DISK_BUS], (values, config) =>
     placed(`${values.storage}:cloudinit`, values, config),
   );
 
@@ -83,20 +85,25 @@ const gibibytes = (size: number) =>
 
 function resize(guest: Guest, key: string, config: Config) {
   const current = sizeBytes(parseOption(key, config[key]).size);
-  const added: Field = { ...DISK_SIZE, label: "Size to add (GiB)", min: 0.001, hint: "A disk cannot be shrunk again." };
+  const added: Field = {
+    ...DISK_SIZE,
+    label: t`Size to add (GiB)`,
+    min: 0.001,
+    hint: t`A disk cannot be shrunk again.`,
+  };
   function result({ size }: Values) {
     if (current === undefined) return null;
-    if (numberError(String(size), added)) return <Notice>The current size is {gibibytes(current)}.</Notice>;
+    if (numberError(String(size), added)) return <Notice>{t`The current size is ${gibibytes(current)}.`}</Notice>;
     return (
       <Notice>
-        The disk grows from {gibibytes(current)} to <strong>{gibibytes(current + Number(size) * 2 ** 30)}</strong>.
-        {guest.type === "qemu" && " Afterwards, grow the partition and the file system in the guest."}
+        {jt`The disk grows from ${gibibytes(current)} to ${<strong>{gibibytes(current + Number(size) * 2 ** 30)}</strong>}.`}{" "}
+        {guest.type === "qemu" && t`Afterwards, grow the partition and the file system in the guest.`}
       </Notice>
     );
   }
   return openForm({
-    title: `Resize ${key}: ${guestLabel(guest)}`,
-    submitLabel: "Resize",
+    title: t`Resize ${key}: ${guestLabel(guest)}`,
+    submitLabel: t`Resize`,
     fields: [added],
     preview: result,
     request: ({ size = 0 }) =>
@@ -107,18 +114,18 @@ function resize(guest: Guest, key: string, config: Config) {
 function move(guest: Guest, key: string, config: Config) {
   const noun = nounOf(guest);
   return openForm({
-    title: `Move ${key}: ${guestLabel(guest)}`,
+    title: t`Move ${key}: ${guestLabel(guest)}`,
     intro: diskName(key, config[key]),
-    submitLabel: "Move",
+    submitLabel: t`Move`,
     fields: [
-      { ...storageOf(guest), placeholder: "Choose a storage" },
+      { ...storageOf(guest), placeholder: t`Choose a storage` },
       ...(guest.type === "qemu" && !/^(efi|tpm)/.test(key) ? [formatField()] : []),
       BANDWIDTH,
       {
         name: "delete",
-        label: "Delete the original afterwards",
+        label: t`Delete the original afterwards`,
         type: "checkbox",
-        hint: "Otherwise it stays as an unused disk.",
+        hint: t`Otherwise it stays as an unused disk.`,
       },
     ],
     request: ({ bwlimit, ...values }) =>
@@ -146,20 +153,20 @@ function reassign(guest: Guest, key: string, config: Config) {
     ({ vmid, type, node, template }) => vmid !== guest.vmid && type === guest.type && node === guest.node && !template,
   );
   return openForm({
-    title: `Reassign ${key}: ${guestLabel(guest)}`,
-    intro: `${diskName(key, config[key])}. Both guests must be on ${guest.node} and stopped.`,
-    submitLabel: "Reassign",
+    title: t`Reassign ${key}: ${guestLabel(guest)}`,
+    intro: t`${diskName(key, config[key])}. Both guests must be on ${guest.node} and stopped.`,
+    submitLabel: t`Reassign`,
     fields: [
       {
         name: "target-vmid",
-        label: "Target guest",
+        label: t`Target guest`,
         required: true,
-        placeholder: "Choose a guest",
+        placeholder: t`Choose a guest`,
         options: others.map((other) => ({ value: String(other.vmid), label: guestLabel(other) })),
       },
       {
         name: `target-${noun}`,
-        label: "Attach as",
+        label: t`Attach as`,
         required: true,
         dependsOn: ["target-vmid"],
         options: (values) => freeKeys(guestById(values["target-vmid"]), key),
@@ -191,15 +198,15 @@ export function diskActions(guest: Guest, key: string, shown: Config): Action[] 
   });
   if (key.startsWith("unused"))
     return [
-      remove("Delete", "This deletes the volume and all data on it, permanently unless its storage has a trash:"),
+      remove(t`Delete`, t`This deletes the volume and all data on it, permanently unless its storage has a trash:`),
     ];
-  const detach = remove("Detach", "The guest loses access to this disk. The data is kept:");
+  const detach = remove(t`Detach`, t`The guest loses access to this disk. The data is kept:`);
   if (parseOption(key, shown[key]).file?.startsWith("/")) return key === "rootfs" ? [] : [detach];
-  const inUse = guest.status !== "stopped" && "Stop the guest first";
+  const inUse = guest.status !== "stopped" && t`Stop the guest first`;
   const isFirmware = /^(efi|tpm)/.test(key);
   return [
-    ...(isFirmware ? [] : [action("Resize", resize)]),
-    action("Move to another storage", move, (isFirmware || guest.type === "lxc") && inUse),
-    ...(key === "rootfs" ? [] : [action("Reassign to another guest", reassign, protection(shown) || inUse), detach]),
+    ...(isFirmware ? [] : [action(t`Resize`, resize)]),
+    action(t`Move to another storage`, move, (isFirmware || guest.type === "lxc") && inUse),
+    ...(key === "rootfs" ? [] : [action(t`Reassign to another guest`, reassign, protection(shown) || inUse), detach]),
   ];
 }

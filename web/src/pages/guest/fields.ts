@@ -1,5 +1,7 @@
 /** Fields that the creation wizards and the edit dialogs share. Without `node`, they use the form's node field. */
+
 import { splitList } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { can, canAnywhere, guestLabel, guests, permissions } from "@/state";
 import { bridgeOptions, type Field, labelled, listOptions, storageOptions, TAG_LIST } from "@/ui";
 import presets from "../../../../kvorum/config/os_presets.json";
@@ -17,7 +19,7 @@ export const NEW_VMID: Field = {
   ...VMID,
   validate: (vmid) => {
     const owner = guestById(vmid);
-    return owner && `${guestLabel(owner)} already has this ID.`;
+    return owner && t`${guestLabel(owner)} already has this ID.`;
   },
 };
 
@@ -35,80 +37,80 @@ export function defaultPool(preferred?: string): string | undefined {
 
 export const POOL: Field = {
   name: "pool",
-  label: "Pool",
-  placeholder: "None",
+  label: t`Pool`,
+  placeholder: t`None`,
   options: async () => [...new Set([...(await listOptions("/pools", "poolid")()), ...ownPools()])].sort(),
   when: () => canAnywhere("Pool.Audit") || ownPools().length,
 };
 export const TAGS: Field = {
   name: "tags",
-  label: "Tags",
+  label: t`Tags`,
   ...TAG_LIST,
   options: () => [...new Set(guests.value.flatMap(({ tags }) => splitList(tags)))].sort(),
 };
-export const ON_BOOT: Field = { name: "onboot", label: "Start at boot", type: "checkbox" };
-export const OS_TYPE: Field = { name: "ostype", label: "Operating system", options: labelled(OS_TYPES) };
-export const MEMORY: Field = { name: "memory", label: "Memory (MiB)", type: "number", min: 16 };
-export const SWAP: Field = { name: "swap", label: "Swap (MiB)", type: "number", min: 0 };
+export const ON_BOOT: Field = { name: "onboot", label: t`Start at boot`, type: "checkbox" };
+export const OS_TYPE: Field = { name: "ostype", label: t`Operating system`, options: labelled(OS_TYPES) };
+export const MEMORY: Field = { name: "memory", label: t`Memory (MiB)`, type: "number", min: 16 };
+export const SWAP: Field = { name: "swap", label: t`Swap (MiB)`, type: "number", min: 0 };
 export const BALLOON: Field = {
   name: "balloon",
-  label: "Minimum memory (MiB)",
+  label: t`Minimum memory (MiB)`,
   type: "number",
   min: 0,
-  hint: "The VM shrinks to this size when the node is short of memory. 0 disables ballooning.",
+  hint: t`The VM shrinks to this size when the node is short of memory. 0 disables ballooning.`,
   validate: (value, values) =>
-    Number(value) > Number(values["memory.current"] || values.memory) && "This is more than the VM's memory.",
+    Number(value) > Number(values["memory.current"] || values.memory) && t`This is more than the VM's memory.`,
 };
 export const SHARES: Field = {
   name: "shares",
-  label: "Memory shares",
+  label: t`Memory shares`,
   type: "number",
   min: 0,
   placeholder: "1000",
-  hint: "Weight in the division of spare memory. 0 keeps the VM at its minimum.",
+  hint: t`Weight in the division of spare memory. 0 keeps the VM at its minimum.`,
 };
-export const CORES: Field = { name: "cores", label: "Cores", type: "number", min: 1 };
-export const SOCKETS: Field = { name: "sockets", label: "Sockets", type: "number", min: 1, placeholder: "1" };
-export const NUMA: Field = { name: "numa", label: "Give each socket a NUMA node", type: "checkbox", advanced: true };
+export const CORES: Field = { name: "cores", label: t`Cores`, type: "number", min: 1 };
+export const SOCKETS: Field = { name: "sockets", label: t`Sockets`, type: "number", min: 1, placeholder: "1" };
+export const NUMA: Field = { name: "numa", label: t`Give each socket a NUMA node`, type: "checkbox", advanced: true };
 export const CPU_TYPE: Field = {
   name: "cpu.cputype",
-  label: "CPU type",
+  label: t`CPU type`,
   type: "text",
   options: ["x86-64-v2-AES", "x86-64-v3", "x86-64-v4", "host", "max", "kvm64"],
-  hint: "With “host”, live migration needs identical CPUs.",
+  hint: t`With “host”, live migration needs identical CPUs.`,
 };
 export const FIRMWARE: Field = {
   name: "bios",
-  label: "Firmware",
-  placeholder: "Default (SeaBIOS)",
+  label: t`Firmware`,
+  placeholder: t`Default (SeaBIOS)`,
   options: labelled({ seabios: "BIOS (SeaBIOS)", ovmf: "UEFI (OVMF)" }),
 };
 export const CHIPSETS: Record<string, string> = { pc: "i440FX", q35: "Q35" };
 export const MACHINE: Field = {
   name: "machine.type",
-  label: "Machine",
-  placeholder: "Default (i440FX)",
+  label: t`Machine`,
+  placeholder: t`Default (i440FX)`,
   options: labelled(CHIPSETS),
 };
 export const DISPLAY: Field = {
   name: "vga.type",
-  label: "Display",
-  placeholder: "Default (standard VGA)",
+  label: t`Display`,
+  placeholder: t`Default (standard VGA)`,
   options: labelled({
-    std: "Standard VGA",
+    std: t`Standard VGA`,
     virtio: "VirtIO GPU",
     qxl: "QXL (SPICE)",
-    vmware: "VMware compatible",
-    serial0: "Serial terminal",
-    none: "None",
+    vmware: t`VMware compatible`,
+    serial0: t`Serial terminal`,
+    none: t`None`,
   }),
 };
 export const SCSI_CONTROLLER: Field = {
   name: "scsihw",
-  label: "SCSI controller",
-  placeholder: "Default (LSI 53C895A)",
+  label: t`SCSI controller`,
+  placeholder: t`Default (LSI 53C895A)`,
   options: labelled({
-    "virtio-scsi-single": "VirtIO SCSI, one for each disk",
+    "virtio-scsi-single": t`VirtIO SCSI, one for each disk`,
     "virtio-scsi-pci": "VirtIO SCSI",
     lsi: "LSI 53C895A",
     lsi53c810: "LSI 53C810",
@@ -118,20 +120,20 @@ export const SCSI_CONTROLLER: Field = {
 };
 export const AGENT: Field = {
   name: "agent.enabled",
-  label: "QEMU guest agent",
+  label: t`QEMU guest agent`,
   type: "checkbox",
-  hint: "Install the agent in the guest for IP addresses and consistent snapshots.",
+  hint: t`Install the agent in the guest for IP addresses and consistent snapshots.`,
 };
 export const DISK_BUS: Field = {
   name: "bus",
-  label: "Bus",
+  label: t`Bus`,
   required: true,
   default: "scsi",
-  options: labelled({ scsi: "SCSI", virtio: "VirtIO block", sata: "SATA", ide: "IDE" }),
+  options: labelled({ scsi: "SCSI", virtio: t`VirtIO block`, sata: "SATA", ide: "IDE" }),
 };
 export const DISK_SIZE: Field = {
   name: "size",
-  label: "Size (GiB)",
+  label: t`Size (GiB)`,
   type: "number",
   decimal: true,
   required: true,
@@ -139,25 +141,25 @@ export const DISK_SIZE: Field = {
 };
 export const BANDWIDTH: Field = {
   name: "bwlimit",
-  label: "Bandwidth limit (MiB/s)",
+  label: t`Bandwidth limit (MiB/s)`,
   type: "number",
   decimal: true,
   min: 0,
-  placeholder: "Default",
+  placeholder: t`Default`,
   advanced: true,
 };
 /** The API takes a bandwidth limit in KiB/s. */
 export const toKib = (mebibytes: unknown) =>
   mebibytes === undefined ? undefined : Math.ceil(Number(mebibytes) * 1024);
 export const DNS: Field[] = [
-  { name: "nameserver", label: "DNS servers", type: "chips", separator: " ", placeholder: "Same as the node" },
-  { name: "searchdomain", label: "DNS domain", placeholder: "Same as the node" },
+  { name: "nameserver", label: t`DNS servers`, type: "chips", separator: " ", placeholder: t`Same as the node` },
+  { name: "searchdomain", label: t`DNS domain`, placeholder: t`Same as the node` },
 ];
 
 export function storageField(content: string, node?: string): Field {
   return {
     name: "storage",
-    label: "Storage",
+    label: t`Storage`,
     required: true,
     dependsOn: ["node"],
     options: (values) => storageOptions(node ?? values.node, content),
@@ -171,79 +173,85 @@ export const propertiesOf = (key: string, fields: Field[]): Field[] =>
 export const ADDRESSES: Field[] = [
   {
     name: "ip",
-    label: "IPv4 address",
+    label: t`IPv4 address`,
     type: "text",
     options: ["dhcp"],
-    hint: "“dhcp”, or an address such as 192.0.2.10/24",
+    hint: t`“dhcp”, or an address such as 192.0.2.10/24`,
     validate: addressError(4, ["dhcp", "manual"]),
   },
-  { name: "gw", label: "IPv4 gateway", validate: addressError(4) },
+  { name: "gw", label: t`IPv4 gateway`, validate: addressError(4) },
   {
     name: "ip6",
-    label: "IPv6 address",
+    label: t`IPv6 address`,
     type: "text",
     options: ["auto", "dhcp"],
-    hint: "“auto”, “dhcp”, or an address with its prefix length",
+    hint: t`“auto”, “dhcp”, or an address with its prefix length`,
     validate: addressError(6, ["auto", "dhcp", "manual"]),
   },
-  { name: "gw6", label: "IPv6 gateway", validate: addressError(6) },
+  { name: "gw6", label: t`IPv6 gateway`, validate: addressError(6) },
 ];
 
 const MULTIQUEUE: Field = {
   name: "queues",
-  label: "Multiqueue",
+  label: t`Multiqueue`,
   type: "number",
   min: 0,
   max: 64,
-  hint: "Packet queues of a VirtIO device, at most one for each vCPU.",
+  hint: t`Packet queues of a VirtIO device, at most one for each vCPU.`,
   advanced: true,
 };
 
 export function nicFields(type: "qemu" | "lxc", key: string, node?: string): Field[] {
   const own: Field[] =
     type === "qemu"
-      ? [{ name: "model", label: "Model", required: true, default: "virtio", options: labelled(NIC_MODELS) }]
+      ? [{ name: "model", label: t`Model`, required: true, default: "virtio", options: labelled(NIC_MODELS) }]
       : [
           ...ADDRESSES,
-          { name: "name", label: "Interface name", required: true, default: key.replace("net", "eth"), advanced: true },
+          {
+            name: "name",
+            label: t`Interface name`,
+            required: true,
+            default: key.replace("net", "eth"),
+            advanced: true,
+          },
         ];
   return propertiesOf(key, [
     {
       name: "bridge",
-      label: "Bridge",
+      label: t`Bridge`,
       required: true,
       dependsOn: ["node"],
       options: (values) => bridgeOptions(node ?? values.node),
     },
-    { name: "tag", label: "VLAN tag", type: "number", min: 1, max: 4094, placeholder: "None" },
+    { name: "tag", label: t`VLAN tag`, type: "number", min: 1, max: 4094, placeholder: t`None` },
     ...own,
-    { name: type === "qemu" ? "macaddr" : "hwaddr", label: "MAC address", placeholder: "Automatic", advanced: true },
+    { name: type === "qemu" ? "macaddr" : "hwaddr", label: t`MAC address`, placeholder: t`Automatic`, advanced: true },
     {
       name: "trunks",
-      label: "VLAN trunks",
+      label: t`VLAN trunks`,
       type: "chips",
       separator: ";",
-      hint: "IDs or ranges, such as 20-30, that reach the guest tagged.",
+      hint: t`IDs or ranges, such as 20-30, that reach the guest tagged.`,
       validate: vlanRangeError,
       advanced: true,
     },
-    { name: "mtu", label: "MTU", type: "number", min: 0, placeholder: "Same as the bridge", advanced: true },
+    { name: "mtu", label: "MTU", type: "number", min: 0, placeholder: t`Same as the bridge`, advanced: true },
     {
       name: "rate",
-      label: "Rate limit (MB/s)",
+      label: t`Rate limit (MB/s)`,
       type: "number",
       decimal: true,
       min: 0,
-      placeholder: "Unlimited",
+      placeholder: t`Unlimited`,
       advanced: true,
     },
     ...(type === "qemu" ? [MULTIQUEUE] : []),
     {
       name: "firewall",
-      label: "Firewall",
+      label: t`Firewall`,
       type: "checkbox",
-      hint: "The guest's firewall rules apply only to devices that have this.",
+      hint: t`The guest's firewall rules apply only to devices that have this.`,
     },
-    { name: "link_down", label: "Disconnected", type: "checkbox", advanced: true },
+    { name: "link_down", label: t`Disconnected`, type: "checkbox", advanced: true },
   ]);
 }

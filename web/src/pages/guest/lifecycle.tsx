@@ -1,5 +1,7 @@
 /** Dialogs that clone, convert and delete a guest. */
+
 import { del, type Guest, get, post } from "@/api";
+import { t } from "@/lib/i18n";
 import { guestLabel, guestPath, guests, link, navigate } from "@/state";
 import { confirmAction, labelled, openForm, placementOptions, UsedBy, volumeOptions } from "@/ui";
 import { formatField } from "./diskFields";
@@ -12,8 +14,8 @@ export { enableHa } from "@/pages/ha/enableHa";
 export async function clone(guest: Guest, snapname?: string) {
   const isVm = guest.type === "qemu";
   return openForm({
-    title: `Clone ${guestLabel(guest)}`,
-    submitLabel: "Clone",
+    title: t`Clone ${guestLabel(guest)}`,
+    submitLabel: t`Clone`,
     initial: {
       newid: await get("/cluster/nextid"),
       target: guest.node,
@@ -22,27 +24,27 @@ export async function clone(guest: Guest, snapname?: string) {
       pool: defaultPool(guest.pool),
     },
     fields: await withRules(guest.type, [
-      { name: isVm ? "name" : "hostname", label: "Name" },
+      { name: isVm ? "name" : "hostname", label: t`Name` },
       { ...NEW_VMID, name: "newid" },
-      { name: "target", label: "Node", required: true, options: placementOptions },
+      { name: "target", label: t`Node`, required: true, options: placementOptions },
       {
         name: "full",
-        label: "Mode",
+        label: t`Mode`,
         required: true,
         when: () => guest.template,
-        options: labelled({ 0: "Linked clone", 1: "Full clone" }),
+        options: labelled({ 0: t`Linked clone`, 1: t`Full clone` }),
       },
       {
         name: "snapname",
-        label: "Snapshot",
-        placeholder: "Current state",
+        label: t`Snapshot`,
+        placeholder: t`Current state`,
         when: () => !guest.template,
         options: () => snapshotNames(guest),
       },
       {
         ...storageField(isVm ? "images" : "rootdir", guest.node),
         required: false,
-        placeholder: "Same as the source",
+        placeholder: t`Same as the source`,
         when: (values) => values.full === "1",
       },
       ...(isVm ? [formatField((values) => values.full === "1" && values.storage)] : []),
@@ -58,29 +60,29 @@ function whenGone(guest: Guest) {
   let isGone = false;
   return () => {
     isGone ||= !guests.value.some(({ id }) => id === guest.id);
-    return isGone && `${guestLabel(guest)} was deleted after you opened this dialog.`;
+    return isGone && t`${guestLabel(guest)} was deleted after you opened this dialog.`;
   };
 }
 
 export function convertToTemplate(guest: Guest) {
   return confirmAction(
-    `Convert ${guestLabel(guest)} to a template`,
-    "A template can be cloned but never started again. This cannot be undone.",
+    t`Convert ${guestLabel(guest)} to a template`,
+    t`A template can be cloned but never started again. This cannot be undone.`,
     post(`${guestPath(guest)}/template`),
-    "Convert",
+    t`Convert`,
   );
 }
 
 export function updateImage(guest: Guest) {
   return openForm({
-    title: `Update the OCI image: ${guestLabel(guest)}`,
-    submitLabel: "Replace",
-    intro: "Replaces the root file system and keeps the old one as an unused disk. A running container restarts.",
+    title: t`Update the OCI image: ${guestLabel(guest)}`,
+    submitLabel: t`Replace`,
+    intro: t`Replaces the root file system and keeps the old one as an unused disk. A running container restarts.`,
     fields: [
-      { name: "rollback", label: "Return to the previous image", type: "checkbox", default: 0 },
+      { name: "rollback", label: t`Return to the previous image`, type: "checkbox", default: 0 },
       {
         name: "ostemplate",
-        label: "New image",
+        label: t`New image`,
         required: true,
         wide: true,
         when: (values) => !values.rollback,
@@ -95,21 +97,21 @@ export async function destroy(guest: Guest) {
   const { config, snapshots } = await loadLosses(guest);
   const gone = whenGone(guest);
   return openForm({
-    title: `Delete ${guestLabel(guest)}`,
-    submitLabel: "Delete",
+    title: t`Delete ${guestLabel(guest)}`,
+    submitLabel: t`Delete`,
     danger: true,
     intro: (
       <>
-        <Losses items={["The configuration", ...diskNames(config), ...snapshots]}>
-          This deletes the following, permanently unless the storage has a trash:
-        </Losses>
+        <Losses
+          items={[t`The configuration`, ...diskNames(config), ...snapshots]}
+        >{t`This deletes the following, permanently unless the storage has a trash:`}</Losses>
         <UsedBy kind="guest" id={String(guest.vmid)} />
       </>
     ),
     blocked: () => gone() || protection(config),
     fields: [
       confirmId(() => guest.vmid),
-      { name: "purge", label: "Also remove it from HA", type: "checkbox", default: 1 },
+      { name: "purge", label: t`Also remove it from HA`, type: "checkbox", default: 1 },
     ],
     request: ({ purge }) => del(guestPath(guest), { purge }),
     onDone: () => navigate(link("datacenter", "guests")),

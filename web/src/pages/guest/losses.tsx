@@ -1,7 +1,9 @@
 /** What a destructive action takes from a guest, and the consent to it. */
+
 import type { ComponentChildren } from "preact";
 import type { Guest } from "@/api";
 import { bytes, compareText } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { guestPath } from "@/state";
 import { type Field, isChecked, listOptions, type Values, volumeLabel } from "@/ui";
 import { type Config, isDisk, loadConfig, parseOption } from "./config";
@@ -25,7 +27,7 @@ export function diskNames(config: Config, { attachedOnly = false } = {}): string
 
 /** Return the reason why the server refuses to remove the guest or its disks. */
 export const protection = (config: Config) =>
-  isChecked(config.protection) && "The guest is protected. Switch off Protection on its Options page first.";
+  isChecked(config.protection) && t`The guest is protected. Switch off Protection on its Options page first.`;
 
 export async function snapshotNames(guest: Guest): Promise<string[]> {
   const names = await listOptions(`${guestPath(guest)}/snapshot`, "name")();
@@ -34,7 +36,7 @@ export async function snapshotNames(guest: Guest): Promise<string[]> {
 
 export async function loadLosses(guest: Guest) {
   const [config, snapshots] = await Promise.all([loadConfig(guest), snapshotNames(guest)]);
-  return { config, snapshots: snapshots.map((name) => `Snapshot ${name}`) };
+  return { config, snapshots: snapshots.map((name) => t`Snapshot ${name}`) };
 }
 
 export function Losses({ items, children }: { items: string[]; children: ComponentChildren }) {
@@ -53,8 +55,8 @@ export function Losses({ items, children }: { items: string[]; children: Compone
 /** A field in which the user types the ID of the guest that is about to be destroyed. */
 export const confirmId = (idOf: (values: Values) => unknown): Field => ({
   name: "confirm",
-  label: "Confirmation",
+  label: t`Confirmation`,
   required: true,
-  override: (values) => ({ label: `Enter ${idOf(values)} to confirm` }),
-  validate: (value, values) => String(value).trim() !== String(idOf(values)) && "This is not the guest's ID.",
+  override: (values) => ({ label: t`Enter ${idOf(values)} to confirm` }),
+  validate: (value, values) => String(value).trim() !== String(idOf(values)) && t`This is not the guest's ID.`,
 });

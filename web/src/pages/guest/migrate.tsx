@@ -1,6 +1,7 @@
 import { type Signal, signal } from "@preact/signals";
 import { useEffect } from "preact/hooks";
 import { type ApiRequest, type Guest, get, post, type Result, useApi } from "@/api";
+import { t } from "@/lib/i18n";
 import { guestLabel, guestPath, guests, onlineNodes } from "@/state";
 import { Notice, openForm, storageOptions, type Values } from "@/ui";
 import { BANDWIDTH, toKib } from "./fields";
@@ -18,10 +19,10 @@ export function migrationRequest(guest: Guest, { storage, bwlimit, ...values }: 
 }
 
 function modeText(guest: Guest): string {
-  if (guest.status !== "running") return "The guest is moved while it is stopped.";
+  if (guest.status !== "running") return t`The guest is moved while it is stopped.`;
   return guest.type === "qemu"
-    ? "The VM keeps running during the migration."
-    : "The container is shut down for the last pass of the copy, and started on the target.";
+    ? t`The VM keeps running during the migration.`
+    : t`The container is shut down for the last pass of the copy, and started on the target.`;
 }
 
 function obstacleFor(preflight: Preflight, target: unknown): string | undefined {
@@ -46,9 +47,9 @@ function Check({ guest, target, latest }: { guest: Guest; target: unknown; lates
           <Obstacles guest={guest} cause={cause} />
         </Notice>
       ) : (
-        Boolean(target) && <Notice tone="ok">The preflight check passed. {modeText(guest)}</Notice>
+        Boolean(target) && <Notice tone="ok">{t`The preflight check passed. ${modeText(guest)}`}</Notice>
       )}
-      {disks.length > 0 && <Notice>Local disks are copied, which takes longer: {disks.join(", ")}</Notice>}
+      {disks.length > 0 && <Notice>{t`Local disks are copied, which takes longer: ${disks.join(", ")}`}</Notice>}
     </>
   );
 }
@@ -60,24 +61,24 @@ export async function migrate(opened: Guest) {
   const allowed = latest.value.allowed_nodes ?? latest.value["allowed-nodes"] ?? [];
   const targets = [...allowed, ...onlineNodes.value.filter((node) => obstacleFor(latest.value, node))];
   return openForm({
-    title: `Migrate ${guestLabel(opened)}`,
-    submitLabel: "Migrate",
+    title: t`Migrate ${guestLabel(opened)}`,
+    submitLabel: t`Migrate`,
     fields: [
       {
         name: "target",
-        label: "Target node",
+        label: t`Target node`,
         required: true,
         options: targets,
         // The check assumes the same storages, so another one may resolve its problem. Maintenance only stops HA.
         validate: (target, { storage }) =>
           !storage &&
           !/^$|is in maintenance$/.test(obstacleFor(latest.value, target) ?? "") &&
-          "Fix the problem below, or choose another node.",
+          t`Fix the problem below, or choose another node.`,
       },
       {
         name: "storage",
-        label: "Storage for local disks",
-        placeholder: "Same as the source",
+        label: t`Storage for local disks`,
+        placeholder: t`Same as the source`,
         dependsOn: ["target"],
         advanced: opened.type === "qemu" && !localDisks(latest.value).length,
         options: ({ target }) => storageOptions(target, opened.type === "qemu" ? "images" : "rootdir"),

@@ -9,26 +9,27 @@ import {
   SlidersHorizontal,
   SquareTerminal,
 } from "lucide-preact";
+import { t } from "@/lib/i18n";
 import type { Pages } from "@/pages/registry";
 import { can } from "@/state";
 
-const guestList = { id: "guests", title: "Guests", icon: LayoutList, order: 15, load: () => import("./GuestList") };
+const guestList = { id: "guests", title: t`Guests`, icon: LayoutList, order: 15, load: () => import("./GuestList") };
 
 export const pages: Pages = {
   datacenter: [guestList],
   node: [guestList],
   pool: [guestList],
   guest: [
-    { id: "summary", title: "Summary", icon: Gauge, order: 10, load: () => import("./Summary") },
+    { id: "summary", title: t`Summary`, icon: Gauge, order: 10, load: () => import("./Summary") },
     {
       id: "console",
-      title: "Console",
+      title: t`Console`,
       icon: SquareTerminal,
       order: 15,
       visible: ({ guest }) => !guest.template && can(`/vms/${guest.vmid}`, "VM.Console"),
       load: () => import("./Console"),
     },
-    { id: "hardware", title: "Hardware", icon: Cpu, order: 20, load: () => import("./Hardware") },
+    { id: "hardware", title: t`Hardware`, icon: Cpu, order: 20, load: () => import("./Hardware") },
     {
       id: "cloud-init",
       title: "Cloud-init",
@@ -37,10 +38,10 @@ export const pages: Pages = {
       visible: ({ guest }) => guest.type === "qemu",
       load: () => import("./CloudInit"),
     },
-    { id: "options", title: "Options", icon: SlidersHorizontal, order: 30, load: () => import("./Options") },
+    { id: "options", title: t`Options`, icon: SlidersHorizontal, order: 30, load: () => import("./Options") },
     {
       id: "snapshots",
-      title: "Snapshots",
+      title: t`Snapshots`,
       icon: Camera,
       order: 35,
       visible: ({ guest }) => !guest.template,
@@ -48,13 +49,13 @@ export const pages: Pages = {
     },
     {
       id: "monitor",
-      title: "Monitor",
+      title: t`Monitor`,
       icon: Eye,
       order: 78,
       visible: ({ guest }) =>
         guest.type === "qemu" && !guest.template && can(`/vms/${guest.vmid}`, "Sys.Audit", "Sys.Modify"),
       load: () => import("./Monitor"),
     },
-    { id: "tasks", title: "Tasks", icon: ListChecks, order: 80, load: () => import("./Tasks") },
+    { id: "tasks", title: t`Tasks`, icon: ListChecks, order: 80, load: () => import("./Tasks") },
   ],
 };

@@ -1,6 +1,8 @@
 /** A guest's power and unlock actions, and the reasons why the server would refuse an operation on it. */
+
 import { LockOpen, Moon, Pause, Play, Power, RotateCw, Square, Zap } from "lucide-preact";
 import { type Guest, type Params, post, put, type Task } from "@/api";
+import { t } from "@/lib/i18n";
 import { guestLabel, guestPath, needs, nodeOffline, noQuorum, recentTasks } from "@/state";
 import { type Action, confirmAction, openForm, runRequest } from "@/ui";
 
@@ -12,9 +14,9 @@ export const isHibernated = (guest: Guest) => guest.lock === "suspended";
 export const isHaManaged = ({ hastate }: Guest) => Boolean(hastate) && hastate !== "ignored";
 
 function lockReason(guest: Guest): string | undefined {
-  if (isHibernated(guest)) return "The VM is hibernated";
-  if (guest.lock === "broken") return "The guest's configuration is invalid";
-  return guest.lock && `The guest is locked (${guest.lock})`;
+  if (isHibernated(guest)) return t`The VM is hibernated`;
+  if (guest.lock === "broken") return t`The guest's configuration is invalid`;
+  return guest.lock && t`The guest is locked (${guest.lock})`;
 }
 
 export const unreachable = (guest: Guest, privilege: string) =>
@@ -50,53 +52,53 @@ export function powerActions(guest: Guest, paused = Boolean(guest.paused)): Acti
         request: () => request(verb, params),
       }),
   });
-  const start = { label: "Start", icon: Play, disabled, run: () => runRequest(request("start")) };
+  const start = { label: t`Start`, icon: Play, disabled, run: () => runRequest(request("start")) };
   if (guest.template) return [];
-  if (isHibernated(guest)) return [{ ...start, label: "Resume", disabled: offline ?? noQuorum() }];
+  if (isHibernated(guest)) return [{ ...start, label: t`Resume`, disabled: offline ?? noQuorum() }];
   if (guest.status === "stopped") return [start];
   const stop = confirmed(
-    { label: "Stop", icon: Square, danger: true, disabled: offline },
+    { label: t`Stop`, icon: Square, danger: true, disabled: offline },
     "stop",
-    "The guest is powered off immediately. Data that it has not written to disk is lost.",
+    t`The guest is powered off immediately. Data that it has not written to disk is lost.`,
     { "overrule-shutdown": 1 },
   );
-  if (paused) return [{ ...start, label: "Resume", run: () => runRequest(request("resume")) }, stop];
+  if (paused) return [{ ...start, label: t`Resume`, run: () => runRequest(request("resume")) }, stop];
   const vmOnly = [
     confirmed(
       {
-        label: "Hibernate",
+        label: t`Hibernate`,
         icon: Moon,
         disabled:
           disabled ??
           refusal(guest, "VM.Config.Disk") ??
-          (isHaManaged(guest) && "A VM that HA manages cannot be hibernated"),
+          (isHaManaged(guest) && t`A VM that HA manages cannot be hibernated`),
       },
       "suspend",
-      "The memory is saved to disk and the VM stops. The next start resumes it.",
+      t`The memory is saved to disk and the VM stops. The next start resumes it.`,
       { todisk: 1 },
     ),
     confirmed(
-      { label: "Reset", icon: Zap, danger: true },
+      { label: t`Reset`, icon: Zap, danger: true },
       "reset",
-      "The VM restarts immediately. Data that it has not written to disk is lost.",
+      t`The VM restarts immediately. Data that it has not written to disk is lost.`,
     ),
   ];
-  const haContainer = !isVm && isHaManaged(guest) && "A container that HA manages cannot be paused";
+  const haContainer = !isVm && isHaManaged(guest) && t`A container that HA manages cannot be paused`;
   return [
     confirmed(
-      { label: "Shut down", icon: Power, disabled: offline ?? lockReason(guest) },
+      { label: t`Shut down`, icon: Power, disabled: offline ?? lockReason(guest) },
       "shutdown",
-      "The operating system is asked to shut down.",
+      t`The operating system is asked to shut down.`,
     ),
     confirmed(
-      { label: "Reboot", icon: RotateCw },
+      { label: t`Reboot`, icon: RotateCw },
       "reboot",
-      "The guest shuts down and starts again. Pending changes are applied.",
+      t`The guest shuts down and starts again. Pending changes are applied.`,
     ),
     confirmed(
-      { label: "Pause", icon: Pause, disabled: disabled ?? haContainer },
+      { label: t`Pause`, icon: Pause, disabled: disabled ?? haContainer },
       "suspend",
-      "The guest stays in memory but does not run until you resume it.",
+      t`The guest stays in memory but does not run until you resume it.`,
     ),
     ...(isVm ? vmOnly : []),
     stop,
@@ -106,22 +108,22 @@ export function powerActions(guest: Guest, paused = Boolean(guest.paused)): Acti
 export function unlockAction(guest: Guest): Action {
   const risk =
     guest.lock === "rollback"
-      ? "A rollback was interrupted, so the disks may be from different times. Rolling back again is safer."
-      : `Unlock the guest only if the ${guest.lock} operation has stopped. It may have left its work unfinished.`;
+      ? t`A rollback was interrupted, so the disks may be from different times. Rolling back again is safer.`
+      : t`Unlock the guest only if the ${guest.lock} operation has stopped. It may have left its work unfinished.`;
   return {
-    label: "Unlock",
+    label: t`Unlock`,
     icon: LockOpen,
     disabled:
       needs("/", "Sys.Modify") ??
       unreachable(guest, "VM.Config.Options") ??
       noQuorum() ??
-      (lockingTask(guest) && "A task is still working on the guest"),
+      (lockingTask(guest) && t`A task is still working on the guest`),
     run: () =>
       confirmAction(
-        `Unlock ${guestLabel(guest)}`,
+        t`Unlock ${guestLabel(guest)}`,
         risk,
         put(`${guestPath(guest)}/config`, { delete: "lock", skiplock: 1 }),
-        "Unlock",
+        t`Unlock`,
       ),
   };
 }

@@ -1,6 +1,8 @@
 /** The last step of the creation wizards. */
+
 import type { Params } from "@/api";
-import { compareText } from "@/lib/format";
+import { allOf, compareText } from "@/lib/format";
+import { jt, t } from "@/lib/i18n";
 import { storages } from "@/state";
 import { Facts, isChecked, Notice, type Values, volumeLabel } from "@/ui";
 import { type Config, parseOption, VOLUME_KEY } from "./config";
@@ -18,10 +20,10 @@ function rank(key: string): number {
 }
 
 function row(key: string, value: unknown) {
-  if (key === "password") return ["Root password", "Set"];
-  if (key === "ostemplate") return ["Template", volumeLabel(String(value))];
-  if (key === "ssh-public-keys") return ["SSH public keys", String(value).replace(/AAAA\S+(\S{8})/g, "…$1")];
-  return [optionLabel(key, value), <Described {...describeOption(key, value)} empty="None" />];
+  if (key === "password") return [t`Root password`, t`Set`];
+  if (key === "ostemplate") return [t`Template`, volumeLabel(String(value))];
+  if (key === "ssh-public-keys") return [t`SSH public keys`, String(value).replace(/AAAA\S+(\S{8})/g, "…$1")];
+  return [optionLabel(key, value), <Described {...describeOption(key, value)} empty={t`None`} />];
 }
 
 /** Return the storages of the guest's volumes that no other node can read. */
@@ -41,28 +43,32 @@ export function Review({ type, values, params }: { type: string; values: Values;
     showsRaw.value === "yes"
       ? Object.fromEntries(keys.map((key) => [key, <code>{key === "password" ? "***" : config[key]}</code>]))
       : {
-          Processors: <Described {...describeCpu(config, type)} />,
-          Memory: <Described {...describeMemory(config)} />,
+          [t`Processors`]: <Described {...describeCpu(config, type)} />,
+          [t`Memory`]: <Described {...describeMemory(config)} />,
           ...Object.fromEntries(keys.filter((key) => !COVERED.test(key)).map((key) => row(key, config[key]))),
         };
+  const subject = (
+    <strong>
+      {type === "qemu" ? "VM" : t`Container`} {config.vmid}
+      {name && ` (${name})`}
+    </strong>
+  );
+  const node = <strong>{String(values.node)}</strong>;
+  const place = config.pool ? jt`${node} in the pool ${config.pool}` : node;
   return (
     <>
       <div class="toolbar">
         <p class="grow review-lead">
-          <strong>
-            {type === "qemu" ? "VM" : "Container"} {config.vmid}
-            {name && ` (${name})`}
-          </strong>{" "}
-          will be created on <strong>{String(values.node)}</strong>
-          {config.pool && ` in the pool ${config.pool}`}
-          {isChecked(config.start) ? " and started." : " and stay stopped."}
-          {isChecked(values.ha) && " HA will manage it."}
+          {isChecked(config.start)
+            ? jt`${subject} will be created on ${place} and started.`
+            : jt`${subject} will be created on ${place} and stay stopped.`}
+          {isChecked(values.ha) && ` ${t`HA will manage it.`}`}
         </p>
         <RawToggle />
       </div>
       {local.length > 0 && (
         <Notice tone="warning">
-          {`The guest cannot fail over while it has a disk or ISO image on ${local.join(" and ")}, which other nodes cannot read.`}
+          {t`The guest cannot fail over while it has a disk or ISO image on ${allOf(local)}, which other nodes cannot read.`}
         </Notice>
       )}
       <Facts items={items} />

@@ -1,5 +1,7 @@
 /** Checks of guest settings that let a form refuse a value before it sends anything. */
+
 import { get } from "@/api";
+import { t } from "@/lib/i18n";
 import type { Field, OptionDefinition } from "@/ui";
 import { stem } from "./config";
 
@@ -20,7 +22,7 @@ function withRule(field: Field, definitions: Definition[]): Field {
     max: maximum,
     ...field,
     validate: (value, values) =>
-      field.validate?.(value, values) || (format && hint && !format.test(String(value)) && `Use ${hint}.`),
+      field.validate?.(value, values) || (format && hint && !format.test(String(value)) && t`Use ${hint}.`),
   };
 }
 
@@ -33,7 +35,7 @@ export async function withRules(type: string, fields: Field[]): Promise<Field[]>
 export function vlanRangeError(range: unknown): string | false {
   const [, low, high = low] = String(range).match(/^(\d+)(?:-(\d+))?$/) ?? [];
   const isValid = 1 <= Number(low) && Number(low) <= Number(high) && Number(high) <= 4094;
-  return !isValid && `“${range}” is not a VLAN ID from 1 to 4094, or a range of them.`;
+  return !isValid && t`“${range}” is not a VLAN ID from 1 to 4094, or a range of them.`;
 }
 
 const isIpv4 = (text: string) => /^((25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.){4}$/.test(`${text}.`);
@@ -46,6 +48,6 @@ export function addressError(version: 4 | 6, words?: string[]) {
   return (value: unknown) => {
     const [, address = "", length] = String(value).match(/^([^/]+)(?:\/(\d+))?$/) ?? [];
     const isValid = isAddress(address) && (!length || (words && Number(length) <= bits));
-    return !isValid && !words?.includes(String(value)) && `Enter an address such as ${example}${words ? prefix : ""}.`;
+    return !isValid && !words?.includes(String(value)) && t`Enter an address such as ${example}${words ? prefix : ""}.`;
   };
 }

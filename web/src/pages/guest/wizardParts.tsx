@@ -1,6 +1,8 @@
 /** The wizard fields that choose an installation medium and the disks of a new VM. */
+
 import { get, type Result, type Storage, useQuery } from "@/api";
-import { splitList } from "@/lib/format";
+import { someOf, splitList } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { can, storagePath, storages } from "@/state";
 import { Button, type Field, Menu, storagesFor, type Values, volumeOptions } from "@/ui";
 import { freeKey } from "./config";
@@ -46,7 +48,7 @@ function MediumNote({ name, content, node, set }: { name: string; content: strin
   );
   const actions = targets.flatMap((storage) =>
     (["upload", "downloadUrl"] as const).map((dialog) => ({
-      label: `${dialog === "upload" ? "Upload" : "Download from a URL"} to ${storage.storage}`,
+      label: dialog === "upload" ? t`Upload to ${storage.storage}` : t`Download from a URL to ${storage.storage}`,
       run: async () => (await import("../storage/transfers"))[dialog](storage, content, (volid) => set(name, volid)),
     })),
   );
@@ -54,14 +56,11 @@ function MediumNote({ name, content, node, set }: { name: string; content: strin
     <>
       {elsewhere.map(([other, files]) => (
         <div key={other}>
-          {other} has {files.slice(0, MAX_NAMES).join(", ")}
-          {files.length > MAX_NAMES && ` and ${files.length - MAX_NAMES} more`}.{" "}
-          <button type="button" class="link" onClick={() => set("node", other)}>
-            Create on {other}
-          </button>
+          {t`${other} has ${someOf(files, MAX_NAMES)}.`}{" "}
+          <button type="button" class="link" onClick={() => set("node", other)}>{t`Create on ${other}`}</button>
         </div>
       ))}
-      {actions.length > 0 && <Menu label={`Add a file to ${node}`} actions={actions} />}
+      {actions.length > 0 && <Menu label={t`Add a file to ${node}`} actions={actions} />}
     </>
   );
 }
@@ -100,23 +99,23 @@ export function plannedDisks(values: Values): { disk: string; key: string; value
 
 function fieldsOfDisk(disk: string, index: number): Field[] {
   const isShown = (values: Values) => !index || values[`${disk}.added`];
-  const source = { ...importField(), placeholder: "None: create an empty disk", advanced: index > 0 };
+  const source = { ...importField(), placeholder: t`None: create an empty disk`, advanced: index > 0 };
   const fields = [source, ...newDiskFields()].map(
     (field): Field => ({
       ...field,
-      ...(field.name === "size" && (index ? { min: 0.001 } : { hint: "0 creates no disk." })),
+      ...(field.name === "size" && (index ? { min: 0.001 } : { hint: t`0 creates no disk.` })),
       name: `${disk}.${field.name}`,
-      label: index ? `${field.label} of disk ${index + 1}` : field.label,
+      label: index ? t`${field.label} of disk ${index + 1}` : field.label,
       when: (values) => isShown(values) && (!field.when || field.when(diskValues(values, disk))),
       override: (values) => ({ errorKey: plannedDisks(values).find((planned) => planned.disk === disk)?.key }),
     }),
   );
   const heading: Field = {
     name: `${disk}.added`,
-    label: `Disk ${index + 1}`,
+    label: t`Disk ${index + 1}`,
     type: "heading",
     when: isShown,
-    note: (_values, set) => <Button label={`Remove disk ${index + 1}`} run={() => set(`${disk}.added`, undefined)} />,
+    note: (_values, set) => <Button label={t`Remove disk ${index + 1}`} run={() => set(`${disk}.added`, undefined)} />,
   };
   return index ? [heading, ...fields] : fields;
 }
@@ -127,7 +126,7 @@ function AddDisk({ values, set }: { values: Values; set: Setter }) {
     set(`${next}.added`, 1);
     set(`${next}.bus`, values["disk0.bus"]);
   }
-  return <Button label="Add another disk" disabled={!next && "Add further disks on the Hardware page"} run={add} />;
+  return <Button label={t`Add another disk`} disabled={!next && t`Add further disks on the Hardware page`} run={add} />;
 }
 
 export const DISK_FIELDS: Field[] = [

@@ -1,5 +1,7 @@
 /** The wizards that create VMs and containers. */
+
 import { errorText, get, type Params, post, send, url } from "@/api";
+import { t } from "@/lib/i18n";
 import { can, link, navigate, nodes, route } from "@/state";
 import { waitForTask } from "@/state/tasks";
 import { type Field, IN_MAINTENANCE, openForm, placementOptions, toast, type Values } from "@/ui";
@@ -13,17 +15,17 @@ const step = (name: string, fields: Field[]) => withErrorKeys(fields).map((field
 const isWindows = (values: Values) => String(values.ostype).startsWith("win");
 
 function generalStep(name: Field): Field[] {
-  return step("General", [
+  return step(t`General`, [
     name,
     shared.NEW_VMID,
-    { name: "node", label: "Node", required: true, options: placementOptions },
+    { name: "node", label: t`Node`, required: true, options: placementOptions },
     shared.POOL,
     shared.TAGS,
-    { name: "start", label: "Start after creation", type: "checkbox" },
+    { name: "start", label: t`Start after creation`, type: "checkbox" },
     shared.ON_BOOT,
     {
       name: "ha",
-      label: "Recover on another node after a failure (HA)",
+      label: t`Recover on another node after a failure (HA)`,
       type: "checkbox",
       when: () => can("/", "Sys.Console"),
     },
@@ -32,8 +34,8 @@ function generalStep(name: Field): Field[] {
 
 function networkStep(type: "qemu" | "lxc"): Field[] {
   const nic = shared.nicFields(type, "net0").map((field) => ({ ...field, when: (values: Values) => values.network }));
-  return step("Network", [
-    { name: "network", label: "Connect to a network", type: "checkbox", default: 1 },
+  return step(t`Network`, [
+    { name: "network", label: t`Connect to a network`, type: "checkbox", default: 1 },
     ...nic,
     ...(type === "lxc" ? shared.DNS : []),
   ]);
@@ -57,19 +59,19 @@ function osDefaults(values: Values): Values {
 }
 
 const VM_FIELDS = [
-  ...generalStep({ name: "name", label: "Name" }),
-  ...step("System", [
-    { ...mediumField("iso", "ISO image", "iso"), placeholder: "None", errorKey: "ide2" },
+  ...generalStep({ name: "name", label: t`Name` }),
+  ...step(t`System`, [
+    { ...mediumField("iso", t`ISO image`, "iso"), placeholder: t`None`, errorKey: "ide2" },
     { ...shared.OS_TYPE, required: true, suggest: osDefaults },
     { ...shared.FIRMWARE, required: true },
     { ...shared.MACHINE, required: true },
     shared.DISPLAY,
-    { ...mediumField("drivers", "Driver ISO image", "iso"), placeholder: "None", when: isWindows, advanced: true },
+    { ...mediumField("drivers", t`Driver ISO image`, "iso"), placeholder: t`None`, when: isWindows, advanced: true },
     { name: "tpm", label: "TPM 2.0", type: "checkbox", errorKey: "tpmstate0" },
     shared.AGENT,
   ]),
-  ...step("Disks", DISK_FIELDS),
-  ...step("Resources", [
+  ...step(t`Disks`, DISK_FIELDS),
+  ...step(t`Resources`, [
     shared.CORES,
     shared.MEMORY,
     shared.CPU_TYPE,
@@ -98,37 +100,37 @@ function vmParams({ iso = "none", drivers, tpm, ...values }: Values): Params {
 }
 
 const CONTAINER_FIELDS = [
-  ...generalStep({ name: "hostname", label: "Hostname" }),
-  ...step("System", [
-    { ...mediumField("ostemplate", "Template", "vztmpl"), required: true },
-    { name: "password", label: "Root password", type: "password" },
+  ...generalStep({ name: "hostname", label: t`Hostname` }),
+  ...step(t`System`, [
+    { ...mediumField("ostemplate", t`Template`, "vztmpl"), required: true },
+    { name: "password", label: t`Root password`, type: "password" },
     {
       name: "repeat",
-      label: "Repeat password",
+      label: t`Repeat password`,
       type: "password",
       required: true,
       when: (values) => values.password,
-      validate: (value, values) => value !== values.password && "The passwords differ.",
+      validate: (value, values) => value !== values.password && t`The passwords differ.`,
     },
-    { name: "ssh-public-keys", label: "SSH public keys", type: "textarea" },
+    { name: "ssh-public-keys", label: t`SSH public keys`, type: "textarea" },
     {
       name: "unprivileged",
-      label: "Unprivileged",
+      label: t`Unprivileged`,
       type: "checkbox",
       default: 1,
       when: () => can("/", "Sys.Modify"),
-      hint: "In a privileged container, root can take over the node.",
+      hint: t`In a privileged container, root can take over the node.`,
     },
     {
       name: "features.nesting",
-      label: "Nesting",
+      label: t`Nesting`,
       type: "checkbox",
       default: 1,
       when: (values) => values.unprivileged,
-      hint: "Needed by current versions of systemd.",
+      hint: t`Needed by current versions of systemd.`,
     },
   ]),
-  ...step("Resources", [
+  ...step(t`Resources`, [
     shared.storageField("rootdir"),
     { ...shared.DISK_SIZE, default: 8, errorKey: "rootfs" },
     { ...shared.MEMORY, default: 512 },
@@ -157,7 +159,7 @@ async function suggestedNode(): Promise<string | undefined> {
 async function addToHa(upid: string, sid: string, start: unknown) {
   if (!(await waitForTask(upid).catch(() => false))) return;
   await send(post("/cluster/ha/resources", { sid, state: start ? "started" : "stopped" })).catch((error) =>
-    toast(`${sid} was created, but not added to HA: ${errorText(error)}`, "error"),
+    toast(t`${sid} was created, but not added to HA: ${errorText(error)}`, "error"),
   );
 }
 
@@ -174,7 +176,7 @@ async function openWizard(
   return openForm({
     title,
     fields: checked,
-    submitLabel: "Create",
+    submitLabel: t`Create`,
     initial: { ...initial, vmid, node, pool: shared.defaultPool(), "net0.firewall": 1 },
     review: (values) => <Review type={type} values={values} params={params(values)} />,
     request,
@@ -188,9 +190,9 @@ async function openWizard(
 }
 
 export const createVm = () =>
-  openWizard("qemu", "Create virtual machine", VM_FIELDS, vmParams, {
+  openWizard("qemu", t`Create virtual machine`, VM_FIELDS, vmParams, {
     ostype: "l26",
     ...osDefaults({ ostype: "l26" }),
   });
 export const createContainer = () =>
-  openWizard("lxc", "Create container", CONTAINER_FIELDS, containerParams, { "net0.ip": "dhcp" });
+  openWizard("lxc", t`Create container`, CONTAINER_FIELDS, containerParams, { "net0.ip": "dhcp" });

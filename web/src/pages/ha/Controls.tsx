@@ -1,6 +1,8 @@
 /** Commands that affect all of HA: disarming, the timing profile, and confirming that a node is off. */
+
 import { get, post, put, type Result, send, useApi } from "@/api";
-import { dateTime, duration, plural } from "@/lib/format";
+import { dateTime, duration } from "@/lib/format";
+import { msgid, plural, t } from "@/lib/i18n";
 import { needs, needsRoot } from "@/state";
 import {
   type Action,
@@ -22,40 +24,46 @@ const CONFIRM_OFF = "/cluster/ha/confirm-off";
 
 const disarm = () =>
   openForm({
-    title: "Disarm HA",
-    submitLabel: "Disarm",
+    title: t`Disarm HA`,
+    submitLabel: t`Disarm`,
     danger: true,
-    intro: "Guests keep running, but those of a failed node stay down until HA is armed again.",
+    intro: t`Guests keep running, but those of a failed node stay down until HA is armed again.`,
     fields: [
       {
         name: "duration",
-        label: "Arm again after",
+        label: t`Arm again after`,
         required: true,
         default: "1800",
-        options: labelled({ 600: "10 minutes", 1800: "30 minutes", 7200: "2 hours", 28800: "8 hours", 86400: "1 day" }),
+        options: labelled({
+          600: t`10 minutes`,
+          1800: t`30 minutes`,
+          7200: t`2 hours`,
+          28800: t`8 hours`,
+          86400: t`1 day`,
+        }),
       },
       {
         name: "resource-mode",
-        label: "Meanwhile, HA guests are",
+        label: t`Meanwhile, HA guests are`,
         required: true,
-        options: labelled({ freeze: "Frozen in their state", ignore: "Treated as not managed by HA" }),
+        options: labelled({ freeze: t`Frozen in their state`, ignore: t`Treated as not managed by HA` }),
       },
     ],
     request: (values) => post("/cluster/ha/status/disarm-ha", values),
   });
 
 const timing = (profile: NonNullable<HaStatus["profile"]>) =>
-  `tolerates ${profile.tolerates_seconds} s stalls, fails over after ${Math.round(profile.takeover_after_seconds)} s`;
+  t`tolerates ${profile.tolerates_seconds} s stalls, fails over after ${Math.round(profile.takeover_after_seconds)} s`;
 
 async function chooseProfile() {
   const { profiles } = await get<Result<"/cluster/ha/profile">>(PROFILE);
   return openForm({
-    title: "HA timing profile",
-    intro: "A faster profile recovers guests sooner, but stops them after a shorter network or disk stall.",
+    title: t`HA timing profile`,
+    intro: t`A faster profile recovers guests sooner, but stops them after a shorter network or disk stall.`,
     fields: [
       {
         name: "name",
-        label: "Profile",
+        label: t`Profile`,
         required: true,
         wide: true,
         default: profiles.find(({ chosen }) => chosen)?.name,
@@ -63,11 +71,11 @@ async function chooseProfile() {
       },
       {
         name: "watchdog",
-        label: "Shortest watchdog timeout (s)",
+        label: t`Shortest watchdog timeout (s)`,
         type: "number",
         min: 1,
         advanced: true,
-        hint: "Only for hardware watchdogs that cannot be set low enough.",
+        hint: t`Only for hardware watchdogs that cannot be set low enough.`,
       },
     ],
     request: (values) => put(PROFILE, values),
@@ -77,10 +85,14 @@ async function chooseProfile() {
 async function checkCapacity() {
   const { reserve } = await get<HaStatus>("/cluster/ha/status/details", { "with-reserve": 1 });
   showDialog(
-    "Failover capacity",
+    t`Failover capacity`,
     reserve?.survived ? (
       <Notice tone="ok">
-        All HA guests can be recovered after the failure of any {plural(reserve.nodes, "node")}.
+        {plural(
+          reserve.nodes,
+          msgid`All HA guests can be recovered after the failure of any # node.`,
+          `All HA guests can be recovered after the failure of any # nodes.`,
+        )}
       </Notice>
     ) : (
       reserve?.losses.map(({ message }) => (
@@ -97,23 +109,23 @@ export function confirmOff(name: string): Action {
     // Without an incarnation, the request only checks that the node can be confirmed.
     const lease = await send<Result<"/cluster/ha/confirm-off", "post">>(post(CONFIRM_OFF, { name }));
     return openForm({
-      title: `Confirm that ${name} is off`,
-      submitLabel: "Start its guests elsewhere",
+      title: t`Confirm that ${name} is off`,
+      submitLabel: t`Start its guests elsewhere`,
       danger: true,
-      intro: `${name} has not responded for ${duration(lease.silent_seconds)}. If it is still running, its guests will run twice and corrupt their disks.`,
+      intro: t`${name} has not responded for ${duration(lease.silent_seconds)}. If it is still running, its guests will run twice and corrupt their disks.`,
       fields: [
         {
           name: "checked",
-          label: `I have checked that ${name} has no power`,
+          label: t`I have checked that ${name} has no power`,
           type: "checkbox",
           default: 0,
-          validate: (value) => !value && "Check the node first.",
+          validate: (value) => !value && t`Check the node first.`,
         },
       ],
       request: () => post(CONFIRM_OFF, { name, incarnation: lease.incarnation }),
     });
   }
-  return { label: "Confirm that it is off", danger: true, disabled: needsRoot(), run };
+  return { label: t`Confirm that it is off`, danger: true, disabled: needsRoot(), run };
 }
 
 export function Controls({ status: { disarm: disarmed, profile, resources } }: { status: HaStatus }) {
@@ -121,27 +133,27 @@ export function Controls({ status: { disarm: disarmed, profile, resources } }: {
   const arm = () => runRequest(post("/cluster/ha/status/arm-ha"));
   return (
     <Card
-      title="Failover"
+      title={t`Failover`}
       toolbar={
         <>
           <Button
-            label="Check capacity"
-            disabled={!resources.length && "No guest is managed by HA"}
+            label={t`Check capacity`}
+            disabled={!resources.length && t`No guest is managed by HA`}
             run={checkCapacity}
           />
-          <Button label="Change profile" disabled={needs("/", "Sys.Modify")} run={chooseProfile} />
+          <Button label={t`Change profile`} disabled={needs("/", "Sys.Modify")} run={chooseProfile} />
           {disarmed ? (
-            <Button label="Arm HA" primary disabled={disabled} run={arm} />
+            <Button label={t`Arm HA`} primary disabled={disabled} run={arm} />
           ) : (
-            <Button label="Disarm HA" disabled={disabled} run={disarm} />
+            <Button label={t`Disarm HA`} disabled={disabled} run={disarm} />
           )}
         </>
       }
     >
       <Facts
         items={{
-          State: disarmed ? <Status value={disarmed.state} /> : "Armed",
-          Profile: profile && `${profile.name}: ${timing(profile)}`,
+          [t`State`]: disarmed ? <Status value={disarmed.state} /> : t`Armed`,
+          [t`Profile`]: profile && `${profile.name}: ${timing(profile)}`,
         }}
       />
     </Card>
@@ -152,13 +164,13 @@ export function Incidents() {
   const { data, error } = useApi<Result<"/cluster/ha/records">>("/cluster/ha/records");
   return (
     <Table
-      title="Incidents"
+      title={t`Incidents`}
       query={{ data: data?.records.toReversed(), error }}
-      empty="No node has paused, killed or reset its guests."
+      empty={t`No node has paused, killed or reset its guests.`}
       columns={[
-        { title: "Time", value: "time", render: ({ time }) => dateTime(time) },
-        { title: "Node", value: ({ node }) => nodeName(node) },
-        { title: "What happened", value: "text", wrap: true },
+        { title: t`Time`, value: "time", render: ({ time }) => dateTime(time) },
+        { title: t`Node`, value: ({ node }) => nodeName(node) },
+        { title: t`What happened`, value: "text", wrap: true },
       ]}
     />
   );

@@ -1,5 +1,7 @@
 import { get, post, type Result, type Row, url, useApi } from "@/api";
-import { capitalize, duration } from "@/lib/format";
+import { capitalize, duration, sentences } from "@/lib/format";
+import { c, t } from "@/lib/i18n";
+import { stateLabel } from "@/lib/states";
 import { guestLabel, guests, haId, needs, onlineNodes } from "@/state";
 import { CrudTable, Facts, type Field, labelled, Notice, openForm, Status, showDialog, Table } from "@/ui";
 import { Controls, confirmOff, Incidents } from "./Controls";
@@ -10,45 +12,47 @@ const unmanagedGuests = () =>
   guests.value
     .filter((guest) => !guest.hastate && !guest.template)
     .map((guest) => ({ value: haId(guest), label: guestLabel(guest) }));
-const sentences = (texts: string[] = []) => texts.map(capitalize).join("\n");
+const lines = (texts: string[] = []) => texts.map(capitalize).join("\n");
 
 const FIELDS: Field[] = [
-  { name: "sid", label: "Guest", required: true, options: unmanagedGuests },
+  { name: "sid", label: t`Guest`, required: true, options: unmanagedGuests },
   {
     name: "state",
-    label: "Requested state",
+    label: t`Requested state`,
     required: true,
-    options: labelled({ started: "Started", stopped: "Stopped", disabled: "Disabled", ignored: "Ignored" }),
+    options: labelled({ started: t`Started`, stopped: t`Stopped`, disabled: t`Disabled`, ignored: t`Ignored` }),
   },
-  { name: "max_restart", label: "Restart attempts", type: "number", min: 0 },
-  { name: "max_relocate", label: "Other nodes to try", type: "number", min: 0 },
+  { name: "max_restart", label: t`Restart attempts`, type: "number", min: 0 },
+  { name: "max_relocate", label: t`Other nodes to try`, type: "number", min: 0 },
   {
     name: "priority",
-    label: "Recovery priority",
+    label: t`Recovery priority`,
     type: "number",
     min: -1000,
     max: 1000,
-    hint: "If not all guests fit, higher numbers start first.",
+    hint: t`If not all guests fit, higher numbers start first.`,
   },
-  { name: "comment", label: "Comment", wide: true },
-  { name: "failback", label: "Move back to a preferred node", type: "checkbox", default: 1 },
+  { name: "comment", label: t`Comment`, wide: true },
+  { name: "failback", label: t`Move back to a preferred node`, type: "checkbox", default: 1 },
 ];
 
 async function whatIf(node: string) {
   const data = await get<Result<"/cluster/ha/what-if">>("/cluster/ha/what-if", { nodes: node });
   const recovers = data.starts_after_seconds >= 0 && data.outcomes.some((outcome) => outcome.target_node);
   showDialog(
-    `If ${node} fails`,
+    t`If ${node} fails`,
     <>
       {data.keeps_quorum ? (
         <Notice tone="ok">
-          The cluster keeps its quorum.{" "}
-          {recovers && `Guests start on other nodes within ${duration(data.starts_after_seconds)}.`}
+          {sentences(
+            t`The cluster keeps its quorum.`,
+            recovers && t`Guests start on other nodes within ${duration(data.starts_after_seconds)}.`,
+          )}
         </Notice>
       ) : (
-        <Notice tone="error">The cluster loses its quorum. All HA guests stop and none is recovered.</Notice>
+        <Notice tone="error">{t`The cluster loses its quorum. All HA guests stop and none is recovered.`}</Notice>
       )}
-      <Outcomes query={{ data }} stays="Stays down" />
+      <Outcomes query={{ data }} stays={t`Stays down`} />
     </>,
     true,
   );
@@ -59,14 +63,14 @@ async function explain(sid: string) {
     url`/cluster/ha/resources/${sid}/explain`,
   );
   showDialog(
-    `HA resource ${sid}`,
+    t`HA resource ${sid}`,
     <Facts
       items={{
-        State: <Status value={resource?.state || "queued"} />,
-        Cause: resource?.cause,
-        "What you can do": sentences(resource?.remedies),
-        Placement: sentences(placement),
-        "If its node fails": sentences(if_lost),
+        [t`State`]: <Status value={resource?.state || "queued"} />,
+        [t`Cause`]: resource?.cause,
+        [t`What you can do`]: lines(resource?.remedies),
+        [t`Placement`]: lines(placement),
+        [t`If its node fails`]: lines(if_lost),
       }}
     />,
   );
@@ -75,10 +79,10 @@ async function explain(sid: string) {
 function relocate(sid: string, current = "") {
   const options = onlineNodes.value.filter((node) => node !== nodeName(current));
   return openForm({
-    title: `Relocate ${sid}`,
-    submitLabel: "Relocate",
-    intro: "The guest is shut down and started on the other node.",
-    fields: [{ name: "node", label: "Target node", required: true, options }],
+    title: t`Relocate ${sid}`,
+    submitLabel: t`Relocate`,
+    intro: t`The guest is shut down and started on the other node.`,
+    fields: [{ name: "node", label: t`Target node`, required: true, options }],
     request: (values) => post(url`/cluster/ha/resources/${sid}/relocate`, values),
   });
 }
@@ -88,32 +92,37 @@ function Resources({ status }: { status?: HaStatus }) {
   const state = ({ sid }: { sid: string }) => live.get(sid)?.state || "queued";
   return (
     <CrudTable<Row<"/cluster/ha/resources">>
-      title="Resources"
-      noun="resource"
+      title={t`Resources`}
+      noun={c("item").t`resource`}
       path="/cluster/ha/resources"
       idKey="sid"
       fields={FIELDS}
       disabled={needs("/", "Sys.Console")}
-      empty="Add a guest to restart it on another node when its node fails."
-      removal={() => "The guest keeps its current state, but is no longer recovered after a failure."}
+      empty={t`Add a guest to restart it on another node when its node fails.`}
+      removal={() => t`The guest keeps its current state, but is no longer recovered after a failure.`}
       actions={({ sid }) => [
-        { label: "Explain", run: () => explain(sid) },
-        { label: "Relocate", disabled: needs("/", "Sys.Console"), run: () => relocate(sid, live.get(sid)?.node) },
+        { label: t`Explain`, run: () => explain(sid) },
+        { label: t`Relocate`, disabled: needs("/", "Sys.Console"), run: () => relocate(sid, live.get(sid)?.node) },
       ]}
       columns={[
-        { title: "Guest", value: "sid", render: renderGuest },
-        { title: "State", value: state, render: (row) => <Status value={state(row)} /> },
-        { title: "Node", value: ({ sid }) => nodeName(live.get(sid)?.node ?? "") },
-        { title: "Requested", value: (row) => capitalize(row.state), secondary: true },
-        { title: "Details", value: ({ sid, comment }) => live.get(sid)?.cause || comment, wrap: true, secondary: true },
+        { title: t`Guest`, value: "sid", render: renderGuest },
+        { title: t`State`, value: state, render: (row) => <Status value={state(row)} /> },
+        { title: t`Node`, value: ({ sid }) => nodeName(live.get(sid)?.node ?? "") },
+        { title: t`Requested`, value: (row) => stateLabel(row.state), secondary: true },
+        {
+          title: t`Details`,
+          value: ({ sid, comment }) => live.get(sid)?.cause || comment,
+          wrap: true,
+          secondary: true,
+        },
       ]}
     />
   );
 }
 
 function nodeDetails(node: HaStatus["nodes"][number], manager?: string): string {
-  if (node.fence_in_seconds > 0) return `Not responding. Recovery starts in ${duration(node.fence_in_seconds)}.`;
-  return node.name === manager ? "Runs the HA manager" : "";
+  if (node.fence_in_seconds > 0) return t`Not responding. Recovery starts in ${duration(node.fence_in_seconds)}.`;
+  return node.name === manager ? t`Runs the HA manager` : "";
 }
 
 export default function HighAvailability() {
@@ -121,9 +130,7 @@ export default function HighAvailability() {
   return (
     <>
       {data?.disarm && (
-        <Notice tone="warning">
-          HA is {data.disarm.state}. No guest is recovered for the next {duration(data.disarm.arms_in_seconds)}.
-        </Notice>
+        <Notice tone="warning">{t`HA is ${data.disarm.state}. No guest is recovered for the next ${duration(data.disarm.arms_in_seconds)}.`}</Notice>
       )}
       {data?.problems.map((problem) => (
         <Notice key={problem} tone="warning">
@@ -132,22 +139,22 @@ export default function HighAvailability() {
       ))}
       {data && <Controls status={data} />}
       <Table
-        title="Nodes"
+        title={t`Nodes`}
         rowKey={({ name }) => name}
         query={{ data: data?.nodes, error }}
         actions={({ name, slot }) => [
-          { label: "What if it fails?", run: () => whatIf(nodeName(name)) },
+          { label: t`What if it fails?`, run: () => whatIf(nodeName(name)) },
           ...(slot && !onlineNodes.value.includes(nodeName(name)) ? [confirmOff(nodeName(name))] : []),
         ]}
         columns={[
-          { title: "Node", value: ({ name }) => nodeName(name) },
+          { title: t`Node`, value: ({ name }) => nodeName(name) },
           {
-            title: "State",
+            title: t`State`,
             value: "state",
             render: ({ state }) => <Status value={state === "unknown" && !data?.resources.length ? "idle" : state} />,
           },
-          { title: "Details", value: (node) => nodeDetails(node, data?.manager_node), secondary: true },
-          { title: "Watchdog", value: "watchdog", wrap: true, secondary: true },
+          { title: t`Details`, value: (node) => nodeDetails(node, data?.manager_node), secondary: true },
+          { title: t`Watchdog`, value: "watchdog", wrap: true, secondary: true },
         ]}
       />
       <Resources status={data} />

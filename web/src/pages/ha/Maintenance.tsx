@@ -1,8 +1,11 @@
 /** Emptying a node: HA's maintenance mode and the migration of the other guests, as one flow. */
+
 import { RefreshCw } from "lucide-preact";
 import { useState } from "preact/hooks";
 import { errorText, type Guest, get, post, put, type Row, send, url, useApi, useQuery } from "@/api";
 import { shellCommand } from "@/lib/cli";
+import { sentences } from "@/lib/format";
+import { t, verbatim } from "@/lib/i18n";
 import GuestList from "@/pages/guest/GuestList";
 import { Obstacles } from "@/pages/guest/Obstacles";
 import { guests, needs, nodeOffline, noQuorum, onlineNodes, recentTasks, resourceName } from "@/state";
@@ -18,10 +21,10 @@ interface DrainOptions {
 const STATUS = "/cluster/ha/status/details";
 const MODE_WAIT_MS = 60_000;
 const MODES: Record<string, string> = {
-  live: "Keeps running",
-  restart: "Is restarted",
-  offline: "Stays stopped",
-  ha: "HA moves it",
+  live: t`Keeps running`,
+  restart: t`Is restarted`,
+  offline: t`Stays stopped`,
+  ha: t`HA moves it`,
 };
 
 const maintenancePath = (node: string) => url`/nodes/${node}/maintenance`;
@@ -35,7 +38,8 @@ async function enterMaintenance(node: string) {
   await send(put(maintenancePath(node), { enabled: true }));
   const deadline = Date.now() + MODE_WAIT_MS;
   while (!isInMaintenance(await get<HaStatus>(STATUS), node)) {
-    if (Date.now() > deadline) throw new Error("HA has not confirmed the maintenance mode\nsee 'kvorum ha status'");
+    if (Date.now() > deadline)
+      throw new Error(t`HA has not confirmed the maintenance mode` + verbatim("\nsee 'kvorum ha status'"));
     await new Promise((resolve) => setTimeout(resolve, 500));
   }
 }
@@ -49,18 +53,18 @@ function confirmStart(label: string, node: string, steps: Step[], options: Drain
     submitLabel: label,
     intro: (
       <ul>
-        <li>Guests that move: {moving.length}</li>
-        {restarted > 0 && <li>Containers that are restarted: {restarted}</li>}
-        {staying.length > 0 && <li>Guests that stay: {staying.join(", ")}</li>}
+        <li>{t`Guests that move: ${moving.length}`}</li>
+        {restarted > 0 && <li>{t`Containers that are restarted: ${restarted}`}</li>}
+        {staying.length > 0 && <li>{t`Guests that stay: ${staying.join(", ")}`}</li>}
         <li>
           {withMode
-            ? "HA guests return when maintenance ends. The others do not."
-            : "The guests do not return by themselves."}
+            ? t`HA guests return when maintenance ends. The others do not.`
+            : t`The guests do not return by themselves.`}
         </li>
       </ul>
     ),
     fields: withMode
-      ? [{ name: "all", label: "Also move the guests that HA does not manage", type: "checkbox", default: 1 }]
+      ? [{ name: "all", label: t`Also move the guests that HA does not manage`, type: "checkbox", default: 1 }]
       : [],
     cli: ({ all }) =>
       withMode && !all
@@ -99,23 +103,23 @@ function Plan({ node, active, usesHa }: { node: string; active: boolean; usesHa:
   const steps = data?.flatMap((step): Step[] => {
     const guest = here.get(step.vmid);
     if (!guest) return [];
-    const locked = guest.lock && step.target && { target: "", cause: `the guest is locked (${guest.lock})` };
+    const locked = guest.lock && step.target && { target: "", cause: t`the guest is locked (${guest.lock})` };
     return [{ ...step, guest, ...locked }];
   });
-  const label = withMode ? "Start maintenance" : "Migrate all guests";
+  const label = withMode ? t`Start maintenance` : t`Migrate all guests`;
   const disabled =
     (withMode && needs("/", "Sys.Console")) ||
     noQuorum() ||
-    (!steps && "The check has not finished") ||
-    (!withMode && !steps?.some(({ target }) => target) && "No guest can move");
+    (!steps && t`The check has not finished`) ||
+    (!withMode && !steps?.some(({ target }) => target) && t`No guest can move`);
   const toolbar = (
     <>
       <select
-        aria-label="Target node"
+        aria-label={t`Target node`}
         value={options.target ?? ""}
         onChange={(event) => setOptions({ ...options, target: event.currentTarget.value || undefined })}
       >
-        <option value="">Spread over all nodes</option>
+        <option value="">{t`Spread over all nodes`}</option>
         {others.map((name) => (
           <option key={name}>{name}</option>
         ))}
@@ -126,9 +130,9 @@ function Plan({ node, active, usesHa }: { node: string; active: boolean; usesHa:
           checked={options["with-local-disks"]}
           onChange={(event) => setOptions({ ...options, "with-local-disks": event.currentTarget.checked })}
         />
-        Copy local disks
+        {t`Copy local disks`}
       </label>
-      <Button label="Check again" icon={RefreshCw} iconOnly run={checkAgain} />
+      <Button label={t`Check again`} icon={RefreshCw} iconOnly run={checkAgain} />
       <Button
         label={label}
         primary
@@ -139,26 +143,26 @@ function Plan({ node, active, usesHa }: { node: string; active: boolean; usesHa:
   );
   return (
     <Table
-      title="Plan"
+      title={t`Plan`}
       query={{ data: steps?.toSorted((a, b) => Number(Boolean(a.target)) - Number(Boolean(b.target))), error }}
       rowKey={({ vmid }) => vmid}
       toolbar={toolbar}
-      empty={`No guests are on ${node}.`}
+      empty={t`No guests are on ${node}.`}
       columns={[
         {
-          title: "Guest",
+          title: t`Guest`,
           value: ({ guest }) => resourceName(guest),
           render: ({ guest }) => <ResourceLink resource={guest} />,
         },
         {
-          title: "Result",
+          title: t`Result`,
           value: "target",
           render: ({ target }) => (
-            <Badge tone={target ? "ok" : "warning"}>{target ? `Moves to ${target}` : "Stays here"}</Badge>
+            <Badge tone={target ? "ok" : "warning"}>{target ? t`Moves to ${target}` : t`Stays here`}</Badge>
           ),
         },
         {
-          title: "Details",
+          title: t`Details`,
           value: "cause",
           wrap: true,
           render: ({ guest, target, mode, cause }) =>
@@ -191,23 +195,25 @@ function Flow({ node, status }: { node: string; status: HaStatus }) {
     <>
       {active ? (
         <Notice tone="warning">
-          <p>{node} is in maintenance mode. HA places no guests on it.</p>
-          {toggle("End maintenance", "The HA guests that left for maintenance return to this node.")}
+          <p>{t`${node} is in maintenance mode. HA places no guests on it.`}</p>
+          {toggle(t`End maintenance`, t`The HA guests that left for maintenance return to this node.`)}
         </Notice>
       ) : (
         <Notice>
           <p>
-            Empty the node before you reboot or repair it.{" "}
-            {usesHa
-              ? "HA keeps its guests away until you end maintenance."
-              : "No guest uses HA, so no maintenance mode is needed."}
+            {sentences(
+              t`Empty the node before you reboot or repair it.`,
+              usesHa
+                ? t`HA keeps its guests away until you end maintenance.`
+                : t`No guest uses HA, so no maintenance mode is needed.`,
+            )}
           </p>
-          {blocked && usesHa && !nodeOffline(node) && toggle("Start maintenance", "Only the HA guests move.")}
+          {blocked && usesHa && !nodeOffline(node) && toggle(t`Start maintenance`, t`Only the HA guests move.`)}
         </Notice>
       )}
-      {blocked && <Notice tone="neutral">Guests cannot be migrated. {blocked}.</Notice>}
+      {blocked && <Notice tone="neutral">{t`Guests cannot be migrated. ${blocked}.`}</Notice>}
       {drain && (
-        <Card title="Migrating guests">
+        <Card title={t`Migrating guests`}>
           <TaskView key={drain.upid} upid={drain.upid} />
         </Card>
       )}

@@ -1,6 +1,7 @@
 import type { ComponentChildren } from "preact";
 import type { Query, Result } from "@/api";
 import { capitalize } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { guests, haId } from "@/state";
 import { Badge, ResourceLink, Table } from "@/ui";
 
@@ -26,27 +27,27 @@ interface Props {
 export function Outcomes({ query: { data, error }, stays, ...props }: Props) {
   const rows = data && [
     ...data.outcomes,
-    ...data.unmanaged.map((sid) => ({ sid, target_node: "", cause: "Not managed by HA", remedies: [] })),
+    ...data.unmanaged.map((sid) => ({ sid, target_node: "", cause: t`Not managed by HA`, remedies: [] })),
   ];
   return (
     <Table
       {...props}
       query={{ data: rows, error }}
-      empty="No guest is affected."
+      empty={t`No guest is affected.`}
       columns={[
-        { title: "Guest", value: "sid", render: renderGuest },
+        { title: t`Guest`, value: "sid", render: renderGuest },
         {
-          title: "Result",
+          title: t`Result`,
           value: "target_node",
           render: ({ target_node }) =>
             target_node ? (
-              <Badge tone="ok">Moves to {nodeName(target_node)}</Badge>
+              <Badge tone="ok">{t`Moves to ${nodeName(target_node)}`}</Badge>
             ) : (
               <Badge tone="warning">{stays}</Badge>
             ),
         },
         {
-          title: "Reason",
+          title: t`Reason`,
           value: ({ cause, remedies }) => [cause, ...remedies].map(capitalize).join("\n"),
           wrap: true,
           secondary: true,

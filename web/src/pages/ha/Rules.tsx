@@ -1,15 +1,16 @@
 import { get, type Result, type Row, useApi } from "@/api";
 import { splitList } from "@/lib/format";
+import { c, t } from "@/lib/i18n";
 import { guestLabel, guests, haId, needs } from "@/state";
 import { CrudTable, type Field, labelled, Notice, nodeOptions, Status, updateParams, type Values } from "@/ui";
 
 type Rule = Row<"/cluster/ha/rules"> & Values;
 
-const AFFINITIES: Record<string, string> = { negative: "Keep apart", positive: "Keep together" };
+const AFFINITIES: Record<string, string> = { negative: t`Keep apart`, positive: t`Keep together` };
 const TYPES = {
-  "node-affinity": "Node affinity",
-  "resource-affinity": "Resource affinity",
-  "start-order": "Start order",
+  "node-affinity": t`Node affinity`,
+  "resource-affinity": t`Resource affinity`,
+  "start-order": t`Start order`,
 };
 
 const is = (type: keyof typeof TYPES) => (values: Values) => values.type === type;
@@ -22,43 +23,43 @@ async function resourceOptions() {
 }
 
 const FIELDS: Field[] = [
-  { name: "rule", label: "Name", required: true, hint: "2 to 64 letters, digits, - or _, starting with a letter." },
-  { name: "type", label: "Type", required: true, createOnly: true, options: labelled(TYPES) },
-  { name: "resources", label: "Resources", type: "multiselect", required: true, options: resourceOptions },
+  { name: "rule", label: t`Name`, required: true, hint: t`2 to 64 letters, digits, - or _, starting with a letter.` },
+  { name: "type", label: t`Type`, required: true, createOnly: true, options: labelled(TYPES) },
+  { name: "resources", label: t`Resources`, type: "multiselect", required: true, options: resourceOptions },
   {
     name: "nodes",
-    label: "Nodes",
+    label: t`Nodes`,
     type: "priorities",
     required: true,
     options: nodeOptions,
-    hint: "Nodes with higher priorities are preferred.",
+    hint: t`Nodes with higher priorities are preferred.`,
     when: is("node-affinity"),
   },
   {
     name: "affinity",
-    label: "Placement",
+    label: t`Placement`,
     required: true,
     options: labelled(AFFINITIES),
     when: is("resource-affinity"),
   },
   {
     name: "after",
-    label: "Start after",
+    label: t`Start after`,
     type: "multiselect",
     required: true,
     options: resourceOptions,
     when: is("start-order"),
   },
-  { name: "delay", label: "Delay (s)", type: "number", min: 0, max: 3600, when: is("start-order") },
-  { name: "deadline", label: "Longest wait (s)", type: "number", min: 1, max: 86400, when: is("start-order") },
-  { name: "comment", label: "Comment", wide: true },
-  { name: "strict", label: "Never run on other nodes", type: "checkbox", when: is("node-affinity") },
-  { name: "strict", label: "Never start before them", type: "checkbox", when: is("start-order") },
-  { name: "soft", label: "Only a preference", type: "checkbox", when: is("resource-affinity") },
-  { name: "disable", label: "Disabled", type: "checkbox" },
+  { name: "delay", label: t`Delay (s)`, type: "number", min: 0, max: 3600, when: is("start-order") },
+  { name: "deadline", label: t`Longest wait (s)`, type: "number", min: 1, max: 86400, when: is("start-order") },
+  { name: "comment", label: t`Comment`, wide: true },
+  { name: "strict", label: t`Never run on other nodes`, type: "checkbox", when: is("node-affinity") },
+  { name: "strict", label: t`Never start before them`, type: "checkbox", when: is("start-order") },
+  { name: "soft", label: t`Only a preference`, type: "checkbox", when: is("resource-affinity") },
+  { name: "disable", label: t`Disabled`, type: "checkbox" },
   {
     name: "weight",
-    label: "Weight",
+    label: t`Weight`,
     type: "number",
     min: 1,
     max: 1000,
@@ -69,9 +70,12 @@ const FIELDS: Field[] = [
 ];
 
 function constraint({ nodes, affinity, after, delay }: Rule): string {
-  if (after) return `Start ${delay ? `${delay} s ` : ""}after ${splitList(after).join(", ")}`;
-  const ranked = splitList(nodes).map((entry) => entry.replace(/:(\d+)/, " (priority $1)"));
-  return nodes ? `Run on ${ranked.join(", ")}` : AFFINITIES[String(affinity)];
+  const first = splitList(after).join(", ");
+  if (after) return delay ? t`Start ${delay} s after ${first}` : t`Start after ${first}`;
+  const ranked = splitList(nodes).map((entry) =>
+    entry.replace(/(.*):(\d+)/, (_, node, priority) => t`${node} (priority ${priority})`),
+  );
+  return nodes ? t`Run on ${ranked.join(", ")}` : AFFINITIES[String(affinity)];
 }
 
 export function Rules() {
@@ -85,21 +89,21 @@ export function Rules() {
         </Notice>
       ))}
       <CrudTable<Rule>
-        title="Rules"
-        noun="rule"
+        title={t`Rules`}
+        noun={c("item").t`rule`}
         path="/cluster/ha/rules"
         idKey="rule"
         fields={FIELDS}
         disabled={needs("/", "Sys.Console")}
         toUpdate={(values, initial) => ({ type: initial.type, ...updateParams(values, initial) })}
-        removal={({ resources }) => `The rule no longer restricts where or when ${resources} may run.`}
+        removal={({ resources }) => t`The rule no longer restricts where or when ${resources} may run.`}
         columns={[
-          { title: "Name", value: "rule" },
-          { title: "Resources", value: ({ resources }) => splitList(resources).join(", "), wrap: true },
-          { title: "Constraint", value: constraint, wrap: true },
-          { title: "Strength", value: (rule) => (isStrict(rule) ? "Required" : "Preferred"), secondary: true },
+          { title: t`Name`, value: "rule" },
+          { title: t`Resources`, value: ({ resources }) => splitList(resources).join(", "), wrap: true },
+          { title: t`Constraint`, value: constraint, wrap: true },
+          { title: t`Strength`, value: (rule) => (isStrict(rule) ? t`Required` : t`Preferred`), secondary: true },
           {
-            title: "Status",
+            title: t`Status`,
             render: ({ disable }) => <Status value={disable ? "disabled" : "enabled"} />,
             secondary: true,
           },

@@ -1,5 +1,6 @@
 import { type Guest, post, type Result, url, useApi } from "@/api";
 import { capitalize } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { guestLabel, haId } from "@/state";
 import { Loaded, Notice, openForm } from "@/ui";
 
@@ -16,7 +17,7 @@ export function FailoverCheck({ sid }: { sid: string }) {
               <p>{remedy}</p>
             </Notice>
           )}
-          {!cause && !warnings.length && <Notice tone="ok">Another node can run this guest.</Notice>}
+          {!cause && !warnings.length && <Notice tone="ok">{t`Another node can run this guest.`}</Notice>}
           {warnings.map((warning) => (
             <Notice key={warning} tone="warning">
               {capitalize(warning)}
@@ -30,9 +31,9 @@ export function FailoverCheck({ sid }: { sid: string }) {
 
 export function enableHa(guest: Guest) {
   return openForm({
-    title: `Enable HA for ${guestLabel(guest)}`,
-    submitLabel: "Enable",
-    intro: "If its node fails, the guest is recovered on another node that has access to its disks.",
+    title: t`Enable HA for ${guestLabel(guest)}`,
+    submitLabel: t`Enable`,
+    intro: t`If its node fails, the guest is recovered on another node that has access to its disks.`,
     preview: () => <FailoverCheck sid={haId(guest)} />,
     request: () =>
       post("/cluster/ha/resources", { sid: haId(guest), state: guest.status === "stopped" ? "stopped" : "started" }),

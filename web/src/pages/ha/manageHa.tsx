@@ -1,4 +1,5 @@
 import { del, type Guest, get, put, url } from "@/api";
+import { t } from "@/lib/i18n";
 import { guestLabel, haId, link } from "@/state";
 import { FixLink, labelled, openForm, updateParams, type Values } from "@/ui";
 
@@ -9,25 +10,25 @@ const isKept = ({ state }: Values) => state !== REMOVE;
 export function manageHa(guest: Guest) {
   const path = url`/cluster/ha/resources/${haId(guest)}`;
   return openForm({
-    title: `Manage HA for ${guestLabel(guest)}`,
-    intro: <FixLink href={link("datacenter", "ha")} label="Show HA status and rules" />,
+    title: t`Manage HA for ${guestLabel(guest)}`,
+    intro: <FixLink href={link("datacenter", "ha")} label={t`Show HA status and rules`} />,
     load: () => get(path),
     fields: [
       {
         name: "state",
-        label: "Requested state",
+        label: t`Requested state`,
         required: true,
         wide: true,
         options: labelled({
-          started: "Started: keep it running",
-          stopped: "Stopped: keep it stopped, and move it if its node fails",
-          disabled: "Disabled: keep it stopped on its node",
-          ignored: "Ignored: leave it alone for now",
-          [REMOVE]: "Remove from HA: no longer recover it",
+          started: t`Started: keep it running`,
+          stopped: t`Stopped: keep it stopped, and move it if its node fails`,
+          disabled: t`Disabled: keep it stopped on its node`,
+          ignored: t`Ignored: leave it alone for now`,
+          [REMOVE]: t`Remove from HA: no longer recover it`,
         }),
       },
-      { name: "max_restart", label: "Restart attempts", type: "number", min: 0, when: isKept },
-      { name: "max_relocate", label: "Other nodes to try", type: "number", min: 0, when: isKept },
+      { name: "max_restart", label: t`Restart attempts`, type: "number", min: 0, when: isKept },
+      { name: "max_relocate", label: t`Other nodes to try`, type: "number", min: 0, when: isKept },
     ],
     request: (values, initial) => (isKept(values) ? put(path, updateParams(values, initial)) : del(path)),
   });

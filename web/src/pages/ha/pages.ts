@@ -1,4 +1,5 @@
 import { HeartPulse, Wrench } from "lucide-preact";
+import { t } from "@/lib/i18n";
 import type { Pages } from "@/pages/registry";
 import { can } from "@/state";
 
@@ -8,7 +9,7 @@ export const pages: Pages = {
   datacenter: [
     {
       id: "ha",
-      title: "High availability",
+      title: t`High availability`,
       icon: HeartPulse,
       order: 30,
       visible,
@@ -16,6 +17,6 @@ export const pages: Pages = {
     },
   ],
   node: [
-    { id: "maintenance", title: "Maintenance", icon: Wrench, order: 30, visible, load: () => import("./Maintenance") },
+    { id: "maintenance", title: t`Maintenance`, icon: Wrench, order: 30, visible, load: () => import("./Maintenance") },
   ],
 };

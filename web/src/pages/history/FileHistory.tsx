@@ -1,15 +1,16 @@
 import { post, useApi } from "@/api";
 import { Diff, type Version, Versions } from "@/components/Versions";
 import { dateTime } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { link, route } from "@/state";
 import { Loaded, openForm, Table } from "@/ui";
 
 function restore(path: string, version: Version, current: Version) {
   return openForm({
-    title: `Restore ${path}`,
-    submitLabel: "Restore",
+    title: t`Restore ${path}`,
+    submitLabel: t`Restore`,
     danger: true,
-    intro: `All changes to this file since ${dateTime(version.time)} are undone. Deleted passwords and secrets are not restored.`,
+    intro: t`All changes to this file since ${dateTime(version.time)} are undone. Deleted passwords and secrets are not restored.`,
     preview: () => <Diff before={current.content} after={version.content} />,
     request: () => post("/cluster/history/restore", { path, index: version.index, "latest-index": current.index }),
   });
@@ -20,7 +21,7 @@ function File({ path }: { path: string }) {
   return (
     <>
       <p>
-        <a href={link("datacenter", "history")}>All files</a> / <strong>{path}</strong>
+        <a href={link("datacenter", "history")}>{t`All files`}</a> / <strong>{path}</strong>
       </p>
       <Loaded query={query}>
         {(versions) => (
@@ -34,16 +35,16 @@ function File({ path }: { path: string }) {
 function Files() {
   return (
     <Table
-      title="Configuration files"
+      title={t`Configuration files`}
       query={useApi<Version[]>("/cluster/history/files")}
-      empty="No changes are recorded."
+      empty={t`No changes are recorded.`}
       columns={[
         {
-          title: "File",
+          title: t`File`,
           value: "path",
           render: ({ path }) => <a href={link("datacenter", "history", path)}>{path}</a>,
         },
-        { title: "Last change", value: ({ time }) => dateTime(time) },
+        { title: t`Last change`, value: ({ time }) => dateTime(time) },
       ]}
     />
   );

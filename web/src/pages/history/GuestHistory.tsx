@@ -1,6 +1,7 @@
 import { type Guest, put, useApi } from "@/api";
 import { Diff, type Version, Versions } from "@/components/Versions";
 import { dateTime } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { blocked, type Config, configPath, isDisk, loadConfig } from "@/pages/guest/config";
 import { Changes, RawToggle } from "@/pages/guest/Described";
 import { guestPath } from "@/state";
@@ -22,20 +23,20 @@ async function restore(guest: Guest, version: Version) {
     [current, wanted].some((config) => key in config && isDisk(key, config[key])),
   );
   const keys = differing.filter((key) => !disks.includes(key));
-  if (!keys.length) return toast("The settings already match this version. Disks are not restored.", "info");
+  if (!keys.length) return toast(t`The settings already match this version. Disks are not restored.`, "info");
   const listing = (config: Config) =>
     keys.map((key) => (key in config ? `${key}: ${text(config, key)}\n` : "")).join("");
   const changing = (config: Config) => Object.fromEntries(keys.map((key) => [key, config[key]]));
   return openForm({
-    title: `Restore the settings of ${dateTime(version.time)}`,
-    submitLabel: "Restore",
-    intro: "These settings change:",
+    title: t`Restore the settings of ${dateTime(version.time)}`,
+    submitLabel: t`Restore`,
+    intro: t`These settings change:`,
     preview: () => (
       <>
         <Changes before={changing(current)} after={changing(wanted)}>
           <Diff before={listing(current)} after={listing(wanted)} />
         </Changes>
-        {disks.length > 0 && <Notice>Disks are not restored: {disks.join(", ")}.</Notice>}
+        {disks.length > 0 && <Notice>{t`Disks are not restored: ${disks.join(", ")}.`}</Notice>}
       </>
     ),
     request: () =>

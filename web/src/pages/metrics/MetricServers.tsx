@@ -1,4 +1,5 @@
 import type { Row } from "@/api";
+import { c, t } from "@/lib/i18n";
 import { needs } from "@/state";
 import { Badge, CrudTable, type Field, labelled, type Values } from "@/ui";
 
@@ -12,45 +13,51 @@ const isUdp = (values: Values) => protocol(values) === "udp";
 const isHttp = (values: Values) => protocol(values).startsWith("http");
 
 const fields = (server?: Server): Field[] => [
-  { name: "id", label: "Name", required: true },
-  { name: "type", label: "Type", options: labelled(TYPES), required: true, createOnly: true },
-  { name: "server", label: "Server", required: true, hint: "A host name or an IP address." },
+  { name: "id", label: t`Name`, required: true },
+  { name: "type", label: t`Type`, options: labelled(TYPES), required: true, createOnly: true },
+  { name: "server", label: t`Server`, required: true, hint: t`A host name or an IP address.` },
   {
     name: "port",
-    label: "Port",
+    label: t`Port`,
     type: "number",
     min: 1,
     max: 65535,
     required: true,
-    override: (values) => ({ hint: `Usually ${isGraphite(values) ? 2003 : isUdp(values) ? 8089 : 8086}.` }),
+    override: (values) => ({ hint: t`Usually ${isGraphite(values) ? 2003 : isUdp(values) ? 8089 : 8086}.` }),
   },
   {
     name: "influxdbproto",
-    label: "Protocol",
+    label: t`Protocol`,
     options: labelled({ udp: "UDP", http: "HTTP", https: "HTTPS" }),
     required: true,
     when: isInflux,
   },
-  { name: "proto", label: "Protocol", options: labelled({ udp: "UDP", tcp: "TCP" }), required: true, when: isGraphite },
-  { name: "path", label: "Path", placeholder: "proxmox", when: isGraphite },
-  { name: "organization", label: "Organization", placeholder: "proxmox", when: isHttp },
-  { name: "bucket", label: "Bucket", placeholder: "proxmox", when: isHttp },
-  { name: "token", label: "Token", type: "password", placeholder: server && "Unchanged", when: isHttp },
-  { name: "disable", label: "Disabled", type: "checkbox" },
+  {
+    name: "proto",
+    label: t`Protocol`,
+    options: labelled({ udp: "UDP", tcp: "TCP" }),
+    required: true,
+    when: isGraphite,
+  },
+  { name: "path", label: t`Path`, placeholder: "proxmox", when: isGraphite },
+  { name: "organization", label: t`Organization`, placeholder: "proxmox", when: isHttp },
+  { name: "bucket", label: t`Bucket`, placeholder: "proxmox", when: isHttp },
+  { name: "token", label: t`Token`, type: "password", placeholder: server && t`Unchanged`, when: isHttp },
+  { name: "disable", label: t`Disabled`, type: "checkbox" },
   { name: "mtu", label: "MTU", type: "number", min: 512, max: 65536, placeholder: "1500", advanced: true, when: isUdp },
   {
     name: "timeout",
-    label: "Timeout (s)",
+    label: t`Timeout (s)`,
     type: "number",
     min: 0,
     placeholder: "1",
     advanced: true,
     when: (values) => !isUdp(values),
   },
-  { name: "api-path-prefix", label: "Path prefix", advanced: true, when: isHttp },
+  { name: "api-path-prefix", label: t`Path prefix`, advanced: true, when: isHttp },
   {
     name: "max-body-size",
-    label: "Request size (bytes)",
+    label: t`Request size (bytes)`,
     type: "number",
     min: 1,
     placeholder: "25000000",
@@ -59,7 +66,7 @@ const fields = (server?: Server): Field[] => [
   },
   {
     name: "verify-certificate",
-    label: "Verify certificate",
+    label: t`Verify certificate`,
     type: "checkbox",
     implied: 1,
     advanced: true,
@@ -68,16 +75,16 @@ const fields = (server?: Server): Field[] => [
 ];
 
 function state(server: Server) {
-  if (server.disable) return "Disabled";
-  if (server.problem) return "Invalid";
-  return server.errors ? "Failing" : "Enabled";
+  if (server.disable) return t`Disabled`;
+  if (server.problem) return t`Invalid`;
+  return server.errors ? t`Failing` : t`Enabled`;
 }
 
 function State({ server }: { server: Server }) {
   const word = state(server);
   return (
     <>
-      <Badge tone={word === "Enabled" ? "ok" : word === "Disabled" ? "neutral" : "error"}>{word}</Badge>
+      <Badge tone={word === t`Enabled` ? "ok" : word === t`Disabled` ? "neutral" : "error"}>{word}</Badge>
       {server.problem && <p class="muted">{server.problem}</p>}
       {Object.entries(server.errors ?? {}).map(([node, error]) => (
         <p key={node} class="muted">
@@ -91,23 +98,23 @@ function State({ server }: { server: Server }) {
 export default function MetricServers() {
   return (
     <CrudTable<Server>
-      title="Metric servers"
-      noun="metric server"
+      title={t`Metric servers`}
+      noun={c("item").t`metric server`}
       path="/cluster/metrics/server"
       idKey="id"
       createAtItem
       pollMs={10_000}
       disabled={needs("/", "Sys.Modify")}
-      empty="Add an InfluxDB or Graphite server, and every node sends its metrics there every ten seconds."
+      empty={t`Add an InfluxDB or Graphite server, and every node sends its metrics there every ten seconds.`}
       columns={[
-        { title: "Name", value: "id", wrap: true },
-        { title: "Type", value: ({ type }) => TYPES[type] ?? type, secondary: true },
-        { title: "Server", value: "server", secondary: true },
-        { title: "Port", value: (server) => `${server.port} (${protocol(server).toUpperCase()})`, secondary: true },
-        { title: "State", value: state, wrap: true, render: (server) => <State server={server} /> },
+        { title: t`Name`, value: "id", wrap: true },
+        { title: t`Type`, value: ({ type }) => TYPES[type] ?? type, secondary: true },
+        { title: t`Server`, value: "server", secondary: true },
+        { title: t`Port`, value: (server) => `${server.port} (${protocol(server).toUpperCase()})`, secondary: true },
+        { title: t`State`, value: state, wrap: true, render: (server) => <State server={server} /> },
       ]}
       fields={fields}
-      removal={({ id }) => `The nodes stop sending metrics to ${id}, and its token is deleted.`}
+      removal={({ id }) => t`The nodes stop sending metrics to ${id}, and its token is deleted.`}
     />
   );
 }

@@ -1,4 +1,5 @@
 import { ChartLine } from "lucide-preact";
+import { t } from "@/lib/i18n";
 import type { Pages } from "@/pages/registry";
 import { can } from "@/state";
 
@@ -6,7 +7,7 @@ export const pages: Pages = {
   datacenter: [
     {
       id: "metric-servers",
-      title: "Metric servers",
+      title: t`Metric servers`,
       icon: ChartLine,
       order: 66,
       visible: () => can("/", "Sys.Audit"),

@@ -1,5 +1,6 @@
 import { del, get, post, put, type Result, type Row, url, useApi } from "@/api";
 import { yesNo } from "@/lib/format";
+import { c, t } from "@/lib/i18n";
 import { needs } from "@/state";
 import { Button, Card, CrudTable, confirmAction, Facts, Loaded, Notice, openForm, type Values } from "@/ui";
 import { DNS_FIELDS, interfaceFields } from "./fields";
@@ -12,20 +13,20 @@ export default function Network({ node }: { node: string }) {
   const query = useApi<Result<"/nodes/{node}/network-status">>(`${path}-status`, undefined, { pollMs: 5000 });
   const denied = needs(`/nodes/${node}`, "Sys.Modify");
   const unconfirmed = query.data?.phase === "unconfirmed";
-  const disabled = unconfirmed || query.data?.phase === "applying" ? "Keep or revert the last change first." : denied;
+  const disabled = unconfirmed || query.data?.phase === "applying" ? t`Keep or revert the last change first.` : denied;
   const apply = () =>
     confirmAction(
-      "Apply network changes",
-      `They are rolled back unless you keep them within ${ROLLBACK_SECONDS} seconds.`,
+      t`Apply network changes`,
+      t`They are rolled back unless you keep them within ${ROLLBACK_SECONDS} seconds.`,
       put(path, { rollback: ROLLBACK_SECONDS }),
-      "Apply",
+      t`Apply`,
     );
-  const revert = () => confirmAction("Revert network changes", "The changes will be lost.", del(path), "Revert");
+  const revert = () => confirmAction(t`Revert network changes`, t`The changes will be lost.`, del(path), t`Revert`);
   const bridge = (iface: string) =>
     openForm({
-      title: `Move ${iface} to a bridge`,
-      intro: "The new bridge takes over the addresses and routes, and guests can connect to it.",
-      fields: [{ name: "bridge", label: "Bridge", default: "vmbr0", required: true }],
+      title: t`Move ${iface} to a bridge`,
+      intro: t`The new bridge takes over the addresses and routes, and guests can connect to it.`,
+      fields: [{ name: "bridge", label: t`Bridge`, default: "vmbr0", required: true }],
       request: (values) => post(path + url`/${iface}/bridge`, values),
     });
   return (
@@ -42,12 +43,12 @@ export default function Network({ node }: { node: string }) {
               ))}
             {changes && (
               <Card
-                title={unconfirmed ? "Unconfirmed changes" : "Pending changes"}
+                title={unconfirmed ? t`Unconfirmed changes` : t`Pending changes`}
                 toolbar={
                   !unconfirmed && (
                     <>
-                      <Button label="Revert" disabled={disabled} run={revert} />
-                      <Button label="Apply changes" primary disabled={disabled} run={apply} />
+                      <Button label={t`Revert`} disabled={disabled} run={revert} />
+                      <Button label={t`Apply changes`} primary disabled={disabled} run={apply} />
                     </>
                   )
                 }
@@ -59,28 +60,28 @@ export default function Network({ node }: { node: string }) {
         )}
       </Loaded>
       <CrudTable<Row<"/nodes/{node}/network">>
-        title="Interfaces"
+        title={t`Interfaces`}
         path={path}
         idKey="iface"
-        noun="interface"
+        noun={c("item").t`interface`}
         fields={(row) => interfaceFields(path, row)}
         disabled={disabled}
         locked={(row) => row.locked}
         referredAs="bridge"
-        removal={() => "Its configuration is removed when you apply the changes."}
+        removal={() => t`Its configuration is removed when you apply the changes.`}
         actions={(row) =>
           row.cidr && row.type !== "bridge"
-            ? [{ label: "Move to a bridge", disabled: disabled || row.locked, run: () => bridge(row.iface) }]
+            ? [{ label: t`Move to a bridge`, disabled: disabled || row.locked, run: () => bridge(row.iface) }]
             : []
         }
         columns={[
-          { title: "Name", value: "iface" },
-          { title: "Type", value: (row) => (row.bridge_vlan_aware ? "VLAN-aware bridge" : row.type) },
-          { title: "Active", value: (row) => yesNo(row.active), secondary: true },
-          { title: "Ports", value: (row) => row.bridge_ports ?? row.slaves, secondary: true },
-          { title: "Addresses", value: (row) => [row.cidr, row.cidr6].filter(Boolean).join(", "), wrap: true },
-          { title: "Gateway", value: (row) => row.gateway ?? row.gateway6, secondary: true },
-          { title: "Comment", value: (row) => row.locked ?? row.comments, secondary: true, wrap: true },
+          { title: t`Name`, value: "iface" },
+          { title: t`Type`, value: (row) => (row.bridge_vlan_aware ? t`VLAN-aware bridge` : row.type) },
+          { title: t`Active`, value: (row) => yesNo(row.active), secondary: true },
+          { title: t`Ports`, value: (row) => row.bridge_ports ?? row.slaves, secondary: true },
+          { title: t`Addresses`, value: (row) => [row.cidr, row.cidr6].filter(Boolean).join(", "), wrap: true },
+          { title: t`Gateway`, value: (row) => row.gateway ?? row.gateway6, secondary: true },
+          { title: t`Comment`, value: (row) => row.locked ?? row.comments, secondary: true, wrap: true },
         ]}
       />
       <NameResolution base={base} disabled={denied} />
@@ -92,14 +93,14 @@ function NameResolution({ base, disabled }: { base: string; disabled?: string })
   const query = useApi<Record<string, string>>(`${base}/dns`);
   const editDns = () =>
     openForm({
-      title: "Edit DNS",
+      title: t`Edit DNS`,
       fields: DNS_FIELDS,
       load: () => get<Values>(`${base}/dns`),
       request: (values) => put(`${base}/dns`, values),
     });
   const editHosts = () =>
     openForm({
-      title: "Edit hosts file",
+      title: t`Edit hosts file`,
       fields: [{ name: "data", label: "/etc/hosts", type: "textarea", required: true, wide: true }],
       load: () => get<Values>(`${base}/hosts`),
       request: (values, { digest }) => post(`${base}/hosts`, { ...values, digest }),
@@ -109,8 +110,8 @@ function NameResolution({ base, disabled }: { base: string; disabled?: string })
       title="DNS"
       toolbar={
         <>
-          <Button label="Edit hosts file" disabled={disabled} run={editHosts} />
-          <Button label="Edit DNS" disabled={disabled} run={editDns} />
+          <Button label={t`Edit hosts file`} disabled={disabled} run={editHosts} />
+          <Button label={t`Edit DNS`} disabled={disabled} run={editDns} />
         </>
       }
     >

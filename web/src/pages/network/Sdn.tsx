@@ -1,6 +1,7 @@
 import { useState } from "preact/hooks";
 import { del, get, post, put, type Result, url, useApi } from "@/api";
 import { yesNo } from "@/lib/format";
+import { c, t } from "@/lib/i18n";
 import Firewall from "@/pages/firewall/Firewall";
 import { needs } from "@/state";
 import { Button, CrudTable, confirmAction, openForm, Table, type Values } from "@/ui";
@@ -19,7 +20,7 @@ const column = (title: string, key: string, secondary = false) => ({
   secondary,
   value: (row: Item) => planned(row, key),
 });
-const STATE = { title: "State", value: (row: Item) => (row.state ? `${row.state}, not applied` : "applied") };
+const STATE = { title: t`State`, value: (row: Item) => (row.state ? t`${row.state}, not applied` : t`applied`) };
 const ranges = (value: unknown) =>
   ((value ?? []) as Values[]).map((range) => `${range["start-address"]}-${range["end-address"]}`);
 
@@ -36,33 +37,33 @@ export default function Sdn() {
   const shared = {
     disabled,
     params: { pending: 1 },
-    locked: (row: Item) => row.state === "deleted" && "Its removal is pending.",
-    removal: () => "It is removed from all nodes when you apply the changes.",
+    locked: (row: Item) => row.state === "deleted" && t`Its removal is pending.`,
+    removal: () => t`It is removed from all nodes when you apply the changes.`,
   };
   const apply = () =>
-    confirmAction("Apply SDN changes", "Traffic on changed vnets is briefly interrupted.", put(BASE), "Apply");
+    confirmAction(t`Apply SDN changes`, t`Traffic on changed vnets is briefly interrupted.`, put(BASE), t`Apply`);
   const revert = () =>
     confirmAction(
-      "Revert SDN changes",
-      "Changes that are not applied will be lost.",
+      t`Revert SDN changes`,
+      t`Changes that are not applied will be lost.`,
       post(`${BASE}/rollback`),
-      "Revert",
+      t`Revert`,
     );
   const unlock = () =>
     confirmAction(
-      "Release the SDN lock",
-      "Do this only if the program that locked the configuration has failed. Its pending changes stay.",
+      t`Release the SDN lock`,
+      t`Do this only if the program that locked the configuration has failed. Its pending changes stay.`,
       del(`${BASE}/lock`, { force: 1 }),
-      "Release",
+      t`Release`,
     );
   const reserve = () =>
     openForm({
-      title: "Reserve an address",
-      submitLabel: "Reserve",
+      title: t`Reserve an address`,
+      submitLabel: t`Reserve`,
       fields: [
-        { name: "vnet", label: "Vnet", required: true, options: vnets, default: vnet },
-        { name: "ip", label: "Address", required: true },
-        { name: "mac", label: "MAC address", hint: "Leave it empty to keep the address from all guests." },
+        { name: "vnet", label: t`Vnet`, required: true, options: vnets, default: vnet },
+        { name: "ip", label: t`Address`, required: true },
+        { name: "mac", label: t`MAC address`, hint: t`Leave it empty to keep the address from all guests.` },
       ],
       request: ({ vnet, ...values }) =>
         post(BASE + url`/vnets/${vnet}/ips`, { ...values, zone: rows.find((row) => row.vnet === vnet)?.zone }),
@@ -74,63 +75,63 @@ export default function Sdn() {
   return (
     <>
       <Table
-        title="Status"
+        title={t`Status`}
         query={status}
-        empty="Add a zone and a vnet, then apply the changes."
+        empty={t`Add a zone and a vnet, then apply the changes.`}
         toolbar={
           <>
-            <Button label="Release lock" disabled={disabled} run={unlock} />
-            <Button label="Revert" disabled={disabled} run={revert} />
-            <Button label="Apply changes" primary disabled={disabled} run={apply} />
+            <Button label={t`Release lock`} disabled={disabled} run={unlock} />
+            <Button label={t`Revert`} disabled={disabled} run={revert} />
+            <Button label={t`Apply changes`} primary disabled={disabled} run={apply} />
           </>
         }
         columns={[
-          { title: "Node", value: "node" },
-          { title: "Vnet", value: "vnet" },
-          { title: "Status", value: (row) => row.statusmsg || row.status, wrap: true },
+          { title: t`Node`, value: "node" },
+          { title: t`Vnet`, value: "vnet" },
+          { title: t`Status`, value: (row) => row.statusmsg || row.status, wrap: true },
         ]}
       />
       <CrudTable<Item>
         {...shared}
-        title="Zones"
+        title={t`Zones`}
         path={`${BASE}/zones`}
         idKey="zone"
-        noun="zone"
+        noun={c("item").t`zone`}
         fields={ZONE_FIELDS}
         columns={[
-          column("Name", "zone"),
-          column("Type", "type"),
-          column("Nodes", "nodes", true),
+          column(t`Name`, "zone"),
+          column(t`Type`, "type"),
+          column(t`Nodes`, "nodes", true),
           column("DHCP", "dhcp", true),
           STATE,
         ]}
       />
       <CrudTable<Item>
         {...shared}
-        title="Vnets"
+        title={t`Vnets`}
         referredAs="bridge"
         path={`${BASE}/vnets`}
         idKey="vnet"
-        noun="vnet"
+        noun={c("item").t`vnet`}
         fields={VNET_FIELDS}
         actions={(row) => [
-          { label: "Show subnets", run: () => choose(String(row.vnet)) },
+          { label: t`Show subnets`, run: () => choose(String(row.vnet)) },
           {
-            label: "Show firewall",
+            label: t`Show firewall`,
             run: () => showFirewall({ name: String(row.vnet), zone: String(planned(row, "zone")) }),
           },
         ]}
         columns={[
-          column("Name", "vnet"),
-          column("Zone", "zone"),
-          column("Tag", "tag", true),
-          column("Description", "alias", true),
+          column(t`Name`, "vnet"),
+          column(t`Zone`, "zone"),
+          column(t`Tag`, "tag", true),
+          column(t`Description`, "alias", true),
           STATE,
         ]}
       />
       {filtered && vnets.includes(filtered.name) && (
         <>
-          <h2>Firewall of {filtered.name}</h2>
+          <h2>{t`Firewall of ${filtered.name}`}</h2>
           <Firewall key={filtered.name} vnet={filtered} />
         </>
       )}
@@ -138,44 +139,46 @@ export default function Sdn() {
         <CrudTable<Item>
           {...shared}
           key={vnet}
-          title={`Subnets of ${vnet}`}
+          title={t`Subnets of ${vnet}`}
           path={subnets}
           idKey="subnet"
-          noun="subnet"
+          noun={c("item").t`subnet`}
           fields={SUBNET_FIELDS}
           load={loadSubnet}
           columns={[
-            column("Subnet", "cidr"),
-            column("Gateway", "gateway", true),
-            { title: "Source NAT", value: (row) => yesNo(planned(row, "snat")), secondary: true },
-            { title: "DHCP ranges", value: (row) => ranges(planned(row, "dhcp-range")).join(", "), secondary: true },
+            column(t`Subnet`, "cidr"),
+            column(t`Gateway`, "gateway", true),
+            { title: t`Source NAT`, value: (row) => yesNo(planned(row, "snat")), secondary: true },
+            { title: t`DHCP ranges`, value: (row) => ranges(planned(row, "dhcp-range")).join(", "), secondary: true },
             STATE,
           ]}
         />
       )}
       <Table
-        title="Addresses"
+        title={t`Addresses`}
         rowKey={({ vnet, ip }) => `${vnet} ${ip}`}
         query={addresses}
-        empty="No address has been assigned."
-        toolbar={<Button label="Reserve address" disabled={disabled || (!vnet && "Add a vnet first")} run={reserve} />}
+        empty={t`No address has been assigned.`}
+        toolbar={
+          <Button label={t`Reserve address`} disabled={disabled || (!vnet && t`Add a vnet first`)} run={reserve} />
+        }
         columns={[
-          { title: "Address", value: "ip" },
-          { title: "Vnet", value: "vnet" },
-          { title: "Guest", value: "vmid" },
-          { title: "MAC address", value: "mac", secondary: true },
+          { title: t`Address`, value: "ip" },
+          { title: t`Vnet`, value: "vnet" },
+          { title: t`Guest`, value: "vmid" },
+          { title: t`MAC address`, value: "mac", secondary: true },
         ]}
         actions={({ vnet, zone, ip }) => [
           {
-            label: "Release",
+            label: t`Release`,
             disabled,
             danger: true,
             run: () =>
               confirmAction(
-                `Release ${ip}`,
-                "Another guest may get this address.",
+                t`Release ${ip}`,
+                t`Another guest may get this address.`,
                 del(BASE + url`/vnets/${vnet}/ips`, { zone, ip }),
-                "Release",
+                t`Release`,
               ),
           },
         ]}

@@ -1,5 +1,6 @@
 import { get, type Row } from "@/api";
 import { splitList } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { onlineNodes } from "@/state";
 import { bridgeOptions, type Field, labelled, listOptions, nodeOptions, type Option, type Values } from "@/ui";
 
@@ -17,7 +18,7 @@ function interfaceOptions(path: string, row: Interface | undefined, excluded: st
       .map(({ iface, type, cidr, comments }) => {
         const user = others.find((other) => splitList(other.bridge_ports ?? other.slaves).includes(iface));
         const detail = [type, cidr, comments?.trim()].filter(Boolean).join(", ");
-        return { value: iface, label: iface, detail, disabled: exclusive && user && `Used by ${user.iface}` };
+        return { value: iface, label: iface, detail, disabled: exclusive && user && t`Used by ${user.iface}` };
       });
   };
 }
@@ -25,100 +26,106 @@ function interfaceOptions(path: string, row: Interface | undefined, excluded: st
 export const interfaceFields = (path: string, row?: Interface): Field[] => [
   {
     name: "type",
-    label: "Type",
-    options: row ? [row.type] : labelled({ bridge: "Bridge", bond: "Bond", vlan: "VLAN" }),
+    label: t`Type`,
+    options: row ? [row.type] : labelled({ bridge: t`Bridge`, bond: t`Bond`, vlan: "VLAN" }),
     default: "bridge",
     required: true,
     createOnly: true,
   },
-  { name: "iface", label: "Name", required: true, hint: "Such as vmbr1, bond0 or vmbr0.10." },
+  { name: "iface", label: t`Name`, required: true, hint: t`Such as vmbr1, bond0 or vmbr0.10.` },
   {
     name: "bridge_ports",
-    label: "Ports",
+    label: t`Ports`,
     type: "multiselect",
     separator: " ",
     options: interfaceOptions(path, row, ["bridge", "OVSBridge", "alias"]),
     when: is("bridge"),
-    hint: "Select none for a bridge that only connects guests. To use a VLAN, add it as an interface first.",
+    hint: t`Select none for a bridge that only connects guests. To use a VLAN, add it as an interface first.`,
   },
-  { name: "bridge_vlan_aware", label: "VLAN-aware", type: "checkbox", when: is("bridge") },
+  { name: "bridge_vlan_aware", label: t`VLAN-aware`, type: "checkbox", when: is("bridge") },
   {
     name: "bridge_vids",
-    label: "VLAN IDs",
+    label: t`VLAN IDs`,
     placeholder: "2-4094",
     when: (values) => values.bridge_vlan_aware,
     advanced: true,
   },
   {
     name: "slaves",
-    label: "Members",
+    label: t`Members`,
     type: "multiselect",
     separator: " ",
     options: interfaceOptions(path, row, ["bridge", "OVSBridge", "alias", "bond", "vlan"]),
     required: true,
     when: is("bond"),
   },
-  { name: "bond_mode", label: "Mode", options: BOND_MODES, default: row ? undefined : BOND_MODES[0], when: is("bond") },
+  {
+    name: "bond_mode",
+    label: t`Mode`,
+    options: BOND_MODES,
+    default: row ? undefined : BOND_MODES[0],
+    when: is("bond"),
+  },
   {
     name: "bond-primary",
-    label: "Preferred member",
+    label: t`Preferred member`,
     options: ({ slaves }) => splitList(slaves),
     dependsOn: ["slaves"],
-    placeholder: "None",
+    placeholder: t`None`,
     when: is("bond"),
     advanced: true,
   },
   {
     name: "bond_xmit_hash_policy",
-    label: "Hash policy",
+    label: t`Hash policy`,
     options: ["layer2", "layer2+3", "layer3+4"],
     when: is("bond"),
     advanced: true,
   },
   {
     name: "vlan-raw-device",
-    label: "Parent interface",
+    label: t`Parent interface`,
     options: interfaceOptions(path, row, ["alias"], false),
     when: is("vlan"),
-    placeholder: "From the name",
+    placeholder: t`From the name`,
   },
   {
     name: "vlan-id",
-    label: "VLAN ID",
+    label: t`VLAN ID`,
     type: "number",
     min: 1,
     max: 4094,
     when: is("vlan"),
-    placeholder: "From the name",
+    placeholder: t`From the name`,
   },
-  { name: "cidr", label: "IPv4 address", placeholder: "192.0.2.11/24" },
-  { name: "gateway", label: "IPv4 gateway" },
-  { name: "cidr6", label: "IPv6 address", placeholder: "2001:db8::11/64" },
-  { name: "gateway6", label: "IPv6 gateway" },
-  { name: "comments", label: "Comment" },
-  { name: "autostart", label: "Start at boot", type: "checkbox", default: row ? 0 : 1 },
+  { name: "cidr", label: t`IPv4 address`, placeholder: "192.0.2.11/24" },
+  { name: "gateway", label: t`IPv4 gateway` },
+  { name: "cidr6", label: t`IPv6 address`, placeholder: "2001:db8::11/64" },
+  { name: "gateway6", label: t`IPv6 gateway` },
+  { name: "comments", label: t`Comment` },
+  { name: "autostart", label: t`Start at boot`, type: "checkbox", default: row ? 0 : 1 },
   { name: "mtu", label: "MTU", type: "number", min: 1280, max: 65520, advanced: true },
 ];
 
 export const DNS_FIELDS: Field[] = [
-  { name: "search", label: "Search domains" },
-  ...[1, 2, 3].map((number) => ({ name: `dns${number}`, label: `Name server ${number}` })),
+  { name: "search", label: t`Search domains` },
+  ...[1, 2, 3].map((number) => ({ name: `dns${number}`, label: t`Name server ${number}` })),
 ];
 
 export const ZONE_FIELDS: Field[] = [
-  { name: "zone", label: "Name", required: true, hint: "2 to 8 letters and digits." },
+  { name: "zone", label: t`Name`, required: true, hint: t`2 to 8 letters and digits.` },
   {
     name: "type",
-    label: "Type",
-    options: labelled({ simple: "Simple", vlan: "VLAN", vxlan: "VXLAN" }),
+    label: t`Type`,
+    options: labelled({ simple: t`Simple`, vlan: "VLAN", vxlan: "VXLAN" }),
     default: "simple",
     required: true,
     createOnly: true,
   },
-  { name: "dhcp", label: "DHCP", options: ["dnsmasq"], placeholder: "Off", when: is("simple") },
+  { name: "dhcp", label: "DHCP", options: ["dnsmasq"], placeholder: t`Off`, when: is("simple") },
   {
     name: "bridge",
-    label: "Bridge",
+    label: t`Bridge`,
     type: "text",
     options: () => bridgeOptions(onlineNodes.value[0]),
     required: true,
@@ -127,29 +134,35 @@ export const ZONE_FIELDS: Field[] = [
   },
   {
     name: "peers",
-    label: "Peers",
+    label: t`Peers`,
     type: "chips",
     required: true,
-    hint: "One address of each node.",
+    hint: t`One address of each node.`,
     when: is("vxlan"),
   },
-  { name: "nodes", label: "Nodes", type: "multiselect", options: nodeOptions, hint: "Select none for all nodes." },
+  { name: "nodes", label: t`Nodes`, type: "multiselect", options: nodeOptions, hint: t`Select none for all nodes.` },
   { name: "mtu", label: "MTU", type: "number", min: 576, max: 65520, advanced: true },
 ];
 
 export const VNET_FIELDS: Field[] = [
-  { name: "vnet", label: "Name", required: true, hint: "Guests use it as their bridge." },
-  { name: "zone", label: "Zone", options: listOptions("/cluster/sdn/zones", "zone"), required: true, createOnly: true },
-  { name: "tag", label: "Tag", type: "number", min: 1, hint: "The VLAN or VXLAN ID. Empty in a simple zone." },
-  { name: "alias", label: "Description" },
-  { name: "vlanaware", label: "VLAN-aware", type: "checkbox", advanced: true },
-  { name: "isolate-ports", label: "Isolate guests on each node", type: "checkbox", advanced: true },
+  { name: "vnet", label: t`Name`, required: true, hint: t`Guests use it as their bridge.` },
+  {
+    name: "zone",
+    label: t`Zone`,
+    options: listOptions("/cluster/sdn/zones", "zone"),
+    required: true,
+    createOnly: true,
+  },
+  { name: "tag", label: t`Tag`, type: "number", min: 1, hint: t`The VLAN or VXLAN ID. Empty in a simple zone.` },
+  { name: "alias", label: t`Description` },
+  { name: "vlanaware", label: t`VLAN-aware`, type: "checkbox", advanced: true },
+  { name: "isolate-ports", label: t`Isolate guests on each node`, type: "checkbox", advanced: true },
 ];
 
 export const SUBNET_FIELDS: Field[] = [
-  { name: "subnet", label: "Subnet", required: true, placeholder: "10.10.0.0/24" },
-  { name: "gateway", label: "Gateway" },
-  { name: "dhcp-range", label: "DHCP ranges", type: "lines", hint: "One per line, such as 10.10.0.50-10.10.0.99." },
-  { name: "snat", label: "Source NAT", type: "checkbox" },
-  { name: "dhcp-dns-server", label: "DHCP name server", advanced: true },
+  { name: "subnet", label: t`Subnet`, required: true, placeholder: "10.10.0.0/24" },
+  { name: "gateway", label: t`Gateway` },
+  { name: "dhcp-range", label: t`DHCP ranges`, type: "lines", hint: t`One per line, such as 10.10.0.50-10.10.0.99.` },
+  { name: "snat", label: t`Source NAT`, type: "checkbox" },
+  { name: "dhcp-dns-server", label: t`DHCP name server`, advanced: true },
 ];

@@ -1,4 +1,5 @@
 import { Network, Waypoints } from "lucide-preact";
+import { t } from "@/lib/i18n";
 import type { Pages } from "@/pages/registry";
 import { can } from "@/state";
 
@@ -16,7 +17,7 @@ export const pages: Pages = {
   node: [
     {
       id: "network",
-      title: "Network",
+      title: t`Network`,
       icon: Network,
       order: 50,
       load: () => import("./Network"),

@@ -1,27 +1,28 @@
 import type { Row } from "@/api";
+import { c, t } from "@/lib/i18n";
 import { CrudTable, type Field, listOptions, updateParams, type Values } from "@/ui";
 
 export const PLUGINS = "/cluster/acme/plugins";
 
 const FIELDS: Field[] = [
-  { name: "plugin", label: "Name", required: true, errorKey: "id" },
-  { name: "api", label: "Provider", required: true, options: listOptions("/cluster/acme/challenge-schema", "id") },
+  { name: "plugin", label: t`Name`, required: true, errorKey: "id" },
+  { name: "api", label: t`Provider`, required: true, options: listOptions("/cluster/acme/challenge-schema", "id") },
   {
     name: "data",
-    label: "Credentials",
+    label: t`Credentials`,
     type: "textarea",
     secret: true,
-    hint: "One NAME=VALUE on each line. On a node, “lego dnshelp -c PROVIDER” lists the names.",
+    hint: t`One NAME=VALUE on each line. On a node, “lego dnshelp -c PROVIDER” lists the names.`,
   },
-  { name: "validation-delay", label: "Validation delay (s)", type: "number", min: 0, placeholder: "30" },
+  { name: "validation-delay", label: t`Validation delay (s)`, type: "number", min: 0, placeholder: "30" },
   {
     name: "resolvers",
-    label: "Resolvers",
+    label: t`Resolvers`,
     advanced: true,
-    hint: "Only if the node's DNS servers give private answers.",
+    hint: t`Only if the node's DNS servers give private answers.`,
   },
-  { name: "nodes", label: "Nodes", advanced: true, placeholder: "All" },
-  { name: "disable", label: "Disabled", type: "checkbox" },
+  { name: "nodes", label: t`Nodes`, advanced: true, placeholder: t`All` },
+  { name: "disable", label: t`Disabled`, type: "checkbox" },
 ];
 
 /** The API returns `data` as text, but takes it in base64. */
@@ -33,22 +34,22 @@ function encoded(values: Values): Values {
 export function AcmePlugins() {
   return (
     <CrudTable<Row<typeof PLUGINS>>
-      title="DNS plugins"
-      noun="DNS plugin"
+      title={t`DNS plugins`}
+      noun={c("item").t`DNS plugin`}
       path={PLUGINS}
       params={{ type: "dns" }}
       idKey="plugin"
-      empty="With a DNS plugin, a node gets a certificate without being reachable from the internet."
+      empty={t`With a DNS plugin, a node gets a certificate without being reachable from the internet.`}
       columns={[
-        { title: "Name", value: "plugin" },
-        { title: "Provider", value: "api" },
-        { title: "State", value: (row) => row.problem ?? (row.disable ? "Disabled" : "Enabled"), wrap: true },
+        { title: t`Name`, value: "plugin" },
+        { title: t`Provider`, value: "api" },
+        { title: t`State`, value: (row) => row.problem ?? (row.disable ? t`Disabled` : t`Enabled`), wrap: true },
       ]}
       fields={FIELDS}
       toCreate={({ plugin, ...values }) => ({ ...encoded(values), id: plugin, type: "dns" })}
       toUpdate={(values, initial) => encoded(updateParams(values, initial))}
       referredAs="acme-plugin"
-      removal={({ plugin }) => `Certificates that use ${plugin} can no longer be renewed.`}
+      removal={({ plugin }) => t`Certificates that use ${plugin} can no longer be renewed.`}
     />
   );
 }

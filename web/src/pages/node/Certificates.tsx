@@ -1,6 +1,7 @@
 import { Plus, Upload } from "lucide-preact";
 import { del, get, post, put, type Result, type Row, url, useApi } from "@/api";
 import { dateTime, splitList } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { formatProperties, parseProperties } from "@/lib/properties";
 import { can, needs, needsRoot } from "@/state";
 import {
@@ -25,12 +26,12 @@ const ACCOUNTS = "/cluster/acme/account";
 
 function upload(path: string) {
   return openForm({
-    title: "Upload certificate",
-    submitLabel: "Upload",
-    intro: "The certificate replaces the one that this node uses on port 8006.",
+    title: t`Upload certificate`,
+    submitLabel: t`Upload`,
+    intro: t`The certificate replaces the one that this node uses on port 8006.`,
     fields: [
-      { name: "certificates", label: "Certificate chain (PEM)", type: "textarea", required: true },
-      { name: "key", label: "Private key (PEM)", type: "textarea", secret: true },
+      { name: "certificates", label: t`Certificate chain (PEM)`, type: "textarea", required: true },
+      { name: "key", label: t`Private key (PEM)`, type: "textarea", secret: true },
     ],
     request: (values) => post(`${path}/certificates/custom`, { ...values, force: 1 }),
   });
@@ -41,12 +42,12 @@ function showCertificate(entry: Certificate) {
     entry.filename,
     <Facts
       items={{
-        Subject: entry.subject,
-        Issuer: entry.issuer,
-        Names: entry.san.join("\n"),
-        Valid: `${dateTime(entry.notbefore)} to ${dateTime(entry.notafter)}`,
-        Key: `${entry["public-key-type"]}, ${entry["public-key-bits"]} bits`,
-        Fingerprint: <code>{entry.fingerprint}</code>,
+        [t`Subject`]: entry.subject,
+        [t`Issuer`]: entry.issuer,
+        [t`Names`]: entry.san.join("\n"),
+        [t`Valid`]: t`${dateTime(entry.notbefore)} to ${dateTime(entry.notafter)}`,
+        [t`Key`]: t`${entry["public-key-type"]}, ${entry["public-key-bits"]} bits`,
+        [t`Fingerprint`]: <code>{entry.fingerprint}</code>,
       }}
     />,
   );
@@ -54,21 +55,21 @@ function showCertificate(entry: Certificate) {
 
 function register(directory: unknown, terms?: string) {
   return openForm({
-    title: "Register ACME account",
-    submitLabel: "Register",
+    title: t`Register ACME account`,
+    submitLabel: t`Register`,
     fields: [
-      { name: "name", label: "Name", required: true, default: "default" },
-      { name: "contact", label: "Email", required: true },
-      { name: "eab-kid", label: "External account key ID", advanced: true },
-      { name: "eab-hmac-key", label: "External account key", type: "password", advanced: true },
+      { name: "name", label: t`Name`, required: true, default: "default" },
+      { name: "contact", label: t`Email`, required: true },
+      { name: "eab-kid", label: t`External account key ID`, advanced: true },
+      { name: "eab-hmac-key", label: t`External account key`, type: "password", advanced: true },
       {
         name: "accept",
-        label: "I accept the terms of service",
+        label: t`I accept the terms of service`,
         type: "checkbox",
         default: 0,
         hint: terms,
         when: () => terms,
-        validate: (value) => !value && `Accept ${terms} to continue.`,
+        validate: (value) => !value && t`Accept ${terms} to continue.`,
       },
     ],
     request: ({ accept: _accept, ...values }) => post(ACCOUNTS, { ...values, directory, tos_url: terms }),
@@ -77,12 +78,12 @@ function register(directory: unknown, terms?: string) {
 
 function chooseDirectory() {
   return openForm({
-    title: "Choose a certificate authority",
-    submitLabel: "Next",
+    title: t`Choose a certificate authority`,
+    submitLabel: t`Next`,
     fields: [
       {
         name: "directory",
-        label: "ACME directory URL",
+        label: t`ACME directory URL`,
         type: "text",
         required: true,
         options: listOptions("/cluster/acme/directories", "url"),
@@ -126,27 +127,27 @@ function acmeOptions({ account, plugin, domains }: Values): Values {
 
 function editDomains(path: string) {
   return openForm({
-    title: "ACME domains",
+    title: t`ACME domains`,
     load: () => get<NodeConfig>(`${path}/config`).then((config) => ({ ...config, ...acmeSettings(config) })),
     fields: [
       {
         name: "domains",
-        label: "Domains",
+        label: t`Domains`,
         type: "chips",
         separator: ";",
         errorKey: "acme",
         validate: (value, { plugin }) =>
           plugin !== STANDALONE &&
           splitList(value).length > DOMAIN_KEYS.length &&
-          `A DNS plugin validates at most ${DOMAIN_KEYS.length} names.`,
+          t`A DNS plugin validates at most ${DOMAIN_KEYS.length} names.`,
       },
-      { name: "account", label: "Account", options: listOptions(ACCOUNTS, "name") },
+      { name: "account", label: t`Account`, options: listOptions(ACCOUNTS, "name") },
       {
         name: "plugin",
-        label: "Plugin",
+        label: t`Plugin`,
         required: true,
         options: listOptions(PLUGINS, "plugin"),
-        hint: "With standalone, each name must reach this node on port 80.",
+        hint: t`With standalone, each name must reach this node on port 80.`,
       },
     ],
     request: (values, initial) => put(`${path}/config`, updateParams(acmeOptions(values), initial)),
@@ -159,37 +160,37 @@ function Acme({ path }: { path: string }) {
   const domains = splitList(listed).join(", ");
   const order = () =>
     openForm({
-      title: "Order certificate",
-      submitLabel: "Order",
-      intro: `A certificate for ${domains} replaces the current one and is renewed automatically.`,
+      title: t`Order certificate`,
+      submitLabel: t`Order`,
+      intro: t`A certificate for ${domains} replaces the current one and is renewed automatically.`,
       request: () => post(`${path}/certificates/acme/certificate`, { force: 1 }),
     });
   const revoke = () =>
     confirmAction(
-      "Revoke certificate",
-      "The certificate authority revokes the certificate. The node uses its cluster certificate again.",
+      t`Revoke certificate`,
+      t`The certificate authority revokes the certificate. The node uses its cluster certificate again.`,
       del(`${path}/certificates/acme/certificate`),
-      "Revoke",
+      t`Revoke`,
     );
   const disabled = needsRoot();
   const accounts = useApi<Result<"/cluster/acme/account">>(ACCOUNTS);
-  const noAccount = !domains && accounts.data?.length === 0 && "Register an account first";
+  const noAccount = !domains && accounts.data?.length === 0 && t`Register an account first`;
   const deactivate = (name: string) =>
     confirmAction(
-      `Deactivate ${name}`,
-      "Certificates of this account can no longer be renewed.",
+      t`Deactivate ${name}`,
+      t`Certificates of this account can no longer be renewed.`,
       del(ACCOUNTS + url`/${name}`),
-      "Deactivate",
+      t`Deactivate`,
     );
   return (
     <>
       <Card
-        title="Automatic certificates (ACME)"
+        title={t`Automatic certificates (ACME)`}
         toolbar={
           <>
-            <Button label="Edit domains" disabled={noAccount} run={() => editDomains(path)} />
-            {domains && <Button key="revoke" label="Revoke certificate" run={revoke} />}
-            <Button label="Order certificate" disabled={!domains && "Add a domain first"} run={order} />
+            <Button label={t`Edit domains`} disabled={noAccount} run={() => editDomains(path)} />
+            {domains && <Button key="revoke" label={t`Revoke certificate`} run={revoke} />}
+            <Button label={t`Order certificate`} disabled={!domains && t`Add a domain first`} run={order} />
           </>
         }
       >
@@ -197,23 +198,23 @@ function Acme({ path }: { path: string }) {
           {() => (
             <Facts
               items={{
-                Domains: domains || "None",
-                Account: domains && account,
-                Plugin: domains && plugin,
-                "Left out": omitted && `${omitted} (another plugin; editing the domains removes them)`,
+                [t`Domains`]: domains || t`None`,
+                [t`Account`]: domains && account,
+                [t`Plugin`]: domains && plugin,
+                [t`Left out`]: omitted && t`${omitted} (another plugin; editing the domains removes them)`,
               }}
             />
           )}
         </Loaded>
       </Card>
       <Table
-        title="ACME accounts"
+        title={t`ACME accounts`}
         rowKey={({ name }) => name}
         query={accounts}
-        empty="No account is registered."
-        columns={[{ title: "Name", value: "name" }]}
-        toolbar={<Button label="Register account" icon={Plus} disabled={disabled} run={chooseDirectory} />}
-        actions={({ name }) => [{ label: "Deactivate", danger: true, disabled, run: () => deactivate(name) }]}
+        empty={t`No account is registered.`}
+        columns={[{ title: t`Name`, value: "name" }]}
+        toolbar={<Button label={t`Register account`} icon={Plus} disabled={disabled} run={chooseDirectory} />}
+        actions={({ name }) => [{ label: t`Deactivate`, danger: true, disabled, run: () => deactivate(name) }]}
       />
       <AcmePlugins />
     </>
@@ -224,45 +225,45 @@ export default function Certificates({ node }: { node: string }) {
   const path = url`/nodes/${node}`;
   const disabled = needs(path, "Sys.Modify");
   const remove = {
-    label: "Remove",
+    label: t`Remove`,
     danger: true,
     disabled,
     run: () =>
       confirmAction(
-        "Remove certificate",
-        "The certificate and its private key are deleted. The node uses its cluster certificate again.",
+        t`Remove certificate`,
+        t`The certificate and its private key are deleted. The node uses its cluster certificate again.`,
         del(`${path}/certificates/custom`),
       ),
   };
   const renew = {
-    label: "Renew CA",
+    label: t`Renew CA`,
     disabled: needsRoot(),
     run: () =>
       confirmAction(
-        "Renew the cluster CA",
-        "The CA keeps its key, and gets 20 more years and a new fingerprint. Guests keep running, but migrations in progress fail and unused join tokens stop working.",
+        t`Renew the cluster CA`,
+        t`The CA keeps its key, and gets 20 more years and a new fingerprint. Guests keep running, but migrations in progress fail and unused join tokens stop working.`,
         post("/cluster/config/renew-ca"),
-        "Renew",
+        t`Renew`,
       ),
   };
   return (
     <>
       <Table
-        title="Certificates"
+        title={t`Certificates`}
         rowKey={({ filename }) => filename}
         query={useApi<Certificate[]>(`${path}/certificates/info`)}
         toolbar={
-          <Button label="Upload certificate" icon={Upload} primary disabled={disabled} run={() => upload(path)} />
+          <Button label={t`Upload certificate`} icon={Upload} primary disabled={disabled} run={() => upload(path)} />
         }
         actions={(entry) => [
-          { label: "Details", run: () => showCertificate(entry) },
+          { label: t`Details`, run: () => showCertificate(entry) },
           ...(entry.filename === "pveproxy-ssl.pem" ? [remove] : []),
           ...(entry.filename === "pve-root-ca.pem" ? [renew] : []),
         ]}
         columns={[
-          { title: "File", value: "filename" },
-          { title: "Subject", value: "subject", wrap: true, secondary: true },
-          { title: "Expires", value: ({ notafter }) => dateTime(notafter).slice(0, 10) },
+          { title: t`File`, value: "filename" },
+          { title: t`Subject`, value: "subject", wrap: true, secondary: true },
+          { title: t`Expires`, value: ({ notafter }) => dateTime(notafter).slice(0, 10) },
         ]}
       />
       {can("/", "Sys.Modify") && <Acme path={path} />}

@@ -1,6 +1,7 @@
 import { RotateCw } from "lucide-preact";
 import { useState } from "preact/hooks";
 import { get, type Result, url, useQuery } from "@/api";
+import { t } from "@/lib/i18n";
 import { Button, Status, Table } from "@/ui";
 
 const WORST_FIRST = ["failure", "warning", "ok"];
@@ -15,21 +16,21 @@ export default function Doctor({ node }: { node: string }) {
   const query = useQuery(`${node} ${runs}`, () => runChecks(node), { live: false });
   return (
     <Table
-      title="Health checks"
+      title={t`Health checks`}
       query={query}
-      toolbar={<Button label="Run again" icon={RotateCw} run={() => setRuns(runs + 1)} />}
+      toolbar={<Button label={t`Run again`} icon={RotateCw} run={() => setRuns(runs + 1)} />}
       columns={[
-        { title: "Result", value: "status", render: ({ status }) => <Status value={status} /> },
-        { title: "Check", value: "name", wideOnly: true },
+        { title: t`Result`, value: "status", render: ({ status }) => <Status value={status} /> },
+        { title: t`Check`, value: "name", wideOnly: true },
         {
-          title: "Details",
+          title: t`Details`,
           value: "message",
           wrap: true,
           render: ({ name, message, fix }) => (
             <>
               <strong class="phone-only">{name}</strong>
               {message}
-              {fix && <p class="muted">Fix: {fix}</p>}
+              {fix && <p class="muted">{t`Fix: ${fix}`}</p>}
             </>
           ),
         },

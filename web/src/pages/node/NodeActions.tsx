@@ -1,68 +1,69 @@
 import { Play, Power, RotateCw, Square, SquareTerminal, Wrench } from "lucide-preact";
 import { type Params, post, url } from "@/api";
-import { plural } from "@/lib/format";
+import { sentences } from "@/lib/format";
+import { msgid, plural, t } from "@/lib/i18n";
 import { guests, link, navigate, needs, nodeOffline, noQuorum } from "@/state";
 import { type Action, confirmAction, Menu, openForm } from "@/ui";
 
 export function nodeActions(node: string): Action[] {
   const offline = nodeOffline(node);
-  const running = plural(
-    guests.value.filter((guest) => guest.node === node && guest.status === "running").length,
-    "running guest",
-  );
+  const running = guests.value.filter((guest) => guest.node === node && guest.status === "running").length;
   const request = (route: string, params?: Params) => post(url`/nodes/${node}/${route}`, params);
   const guestPower = needs("/vms", "VM.PowerMgmt") ?? offline;
   const power = (label: string, command: string) => ({
-    label: `${label} node`,
+    label: command === "reboot" ? t`Reboot node` : t`Shut down node`,
     danger: true,
     disabled: needs(`/nodes/${node}`, "Sys.PowerMgmt") ?? offline,
     run: () =>
       confirmAction(
         `${label} ${node}`,
-        `The node has ${running}. Guests are shut down, unless the HA shutdown policy migrates them.`,
+        sentences(
+          plural(running, msgid`The node has # running guest.`, `The node has # running guests.`),
+          t`Guests are shut down, unless the HA shutdown policy migrates them.`,
+        ),
         request("status", { command }),
         label,
       ),
   });
   const startAll = () =>
     openForm({
-      title: `Start guests on ${node}`,
-      submitLabel: "Start",
-      intro: "The guests that start at boot are started in their start order.",
-      fields: [{ name: "force", label: "Also start all other guests", type: "checkbox" }],
+      title: t`Start guests on ${node}`,
+      submitLabel: t`Start`,
+      intro: t`The guests that start at boot are started in their start order.`,
+      fields: [{ name: "force", label: t`Also start all other guests`, type: "checkbox" }],
       request: (values) => request("startall", values),
     });
   return [
     {
-      label: "Open shell",
+      label: t`Open shell`,
       icon: SquareTerminal,
       disabled: needs(`/nodes/${node}`, "Sys.Console") ?? offline,
       run: () => navigate(link("node", node, "shell")),
     },
-    { label: "Start all guests", icon: Play, startsGroup: true, disabled: guestPower ?? noQuorum(), run: startAll },
+    { label: t`Start all guests`, icon: Play, startsGroup: true, disabled: guestPower ?? noQuorum(), run: startAll },
     {
-      label: "Shut down all guests",
+      label: t`Shut down all guests`,
       icon: Square,
       disabled: guestPower,
       run: () =>
         confirmAction(
-          `Shut down all guests on ${node}`,
-          `The node has ${running}. Guests that do not shut down in time are powered off.`,
+          t`Shut down all guests on ${node}`,
+          t`The node has ${running}. Guests that do not shut down in time are powered off.`,
           request("stopall"),
-          "Shut down",
+          t`Shut down`,
         ),
     },
     {
-      label: "Maintenance: migrate all guests",
+      label: t`Maintenance: migrate all guests`,
       icon: Wrench,
       disabled: needs("/", "Sys.Audit"),
       run: () => navigate(link("node", node, "maintenance")),
     },
-    { ...power("Reboot", "reboot"), icon: RotateCw, startsGroup: true },
-    { ...power("Shut down", "shutdown"), icon: Power },
+    { ...power(t`Reboot`, "reboot"), icon: RotateCw, startsGroup: true },
+    { ...power(t`Shut down`, "shutdown"), icon: Power },
   ];
 }
 
 export function NodeActions({ node }: { node: string }) {
-  return <Menu label="Actions" actions={() => nodeActions(node)} />;
+  return <Menu label={t`Actions`} actions={() => nodeActions(node)} />;
 }

@@ -1,6 +1,7 @@
 import { Play } from "lucide-preact";
 import { API_ROOT, post, type Result, url, useApi } from "@/api";
 import { dateTime } from "@/lib/format";
+import { jt, t } from "@/lib/i18n";
 import { needs, onlineNodes, storages } from "@/state";
 import { Badge, Button, labelled, Notice, nodeOptions, openForm, Status, statusTone, Table } from "@/ui";
 
@@ -11,22 +12,29 @@ function storageNames(content: RegExp) {
 }
 
 function start(node: string) {
-  const all = { type: "multiselect", hint: "Select none to check all." } as const;
+  const all = { type: "multiselect", hint: t`Select none to check all.` } as const;
   openForm({
-    title: "Run a self-test",
-    submitLabel: "Run",
-    intro: "Small temporary guests are started, backed up, restored and migrated. Existing guests are not touched.",
+    title: t`Run a self-test`,
+    submitLabel: t`Run`,
+    intro: t`Small temporary guests are started, backed up, restored and migrated. Existing guests are not touched.`,
     fields: [
-      { name: "nodes", label: "Nodes", options: nodeOptions(), ...all },
-      { name: "storages", label: "Guest storages", options: storageNames(/images|rootdir/), ...all },
-      { name: "backup-storages", label: "Backup storages", options: storageNames(/backup/), ...all },
-      { name: "type", label: "Guests", placeholder: "Both", options: labelled({ vm: "VMs", ct: "Containers" }) },
-      { name: "check-timeout", label: "Seconds per check", type: "number", min: 1, placeholder: "300", advanced: true },
+      { name: "nodes", label: t`Nodes`, options: nodeOptions(), ...all },
+      { name: "storages", label: t`Guest storages`, options: storageNames(/images|rootdir/), ...all },
+      { name: "backup-storages", label: t`Backup storages`, options: storageNames(/backup/), ...all },
+      { name: "type", label: t`Guests`, placeholder: t`Both`, options: labelled({ vm: "VMs", ct: t`Containers` }) },
+      {
+        name: "check-timeout",
+        label: t`Seconds per check`,
+        type: "number",
+        min: 1,
+        placeholder: "300",
+        advanced: true,
+      },
       {
         name: "failover",
-        label: "Node to reset in a failover drill",
-        placeholder: "No drill",
-        hint: "The node is reset without a shutdown. It must have no guests.",
+        label: t`Node to reset in a failover drill`,
+        placeholder: t`No drill`,
+        hint: t`The node is reset without a shutdown. It must have no guests.`,
         options: onlineNodes.value.filter((name) => name !== node),
         advanced: true,
       },
@@ -41,30 +49,28 @@ export default function Selftest({ node }: { node: string }) {
   return (
     <>
       {data?.result && (
-        <Notice tone={data.result === "running" ? "info" : tone(data.result)}>
-          Self-test of {dateTime(data.starttime)}: {data.result}.{" "}
-          <a href={API_ROOT + path} download="selftest.json">
-            Download the report
-          </a>
-        </Notice>
+        <Notice
+          tone={data.result === "running" ? "info" : tone(data.result)}
+        >{jt`Self-test of ${dateTime(data.starttime)}: ${data.result}. ${<a href={API_ROOT + path} download="selftest.json">{t`Download the report`}</a>}`}</Notice>
       )}
       <Table
-        title="Self-test"
+        title={t`Self-test`}
         query={{ data: data?.checks, error }}
-        empty="This node has not run a self-test."
+        empty={t`This node has not run a self-test.`}
         toolbar={
-          <Button label="Run self-test" icon={Play} disabled={needs("/", "Sys.Modify")} run={() => start(node)} />
+          <Button label={t`Run self-test`} icon={Play} disabled={needs("/", "Sys.Modify")} run={() => start(node)} />
         }
         columns={[
           {
-            title: "Result",
+            title: t`Result`,
             value: "status",
-            render: ({ status }) => (status === "passed" ? <Badge tone="ok">Passed</Badge> : <Status value={status} />),
+            render: ({ status }) =>
+              status === "passed" ? <Badge tone="ok">{t`Passed`}</Badge> : <Status value={status} />,
           },
-          { title: "Check", value: "name" },
-          { title: "Node", value: "node", secondary: true },
-          { title: "Storage", value: "storage", secondary: true },
-          { title: "Details", value: "message", wrap: true },
+          { title: t`Check`, value: "name" },
+          { title: t`Node`, value: "node", secondary: true },
+          { title: t`Storage`, value: "storage", secondary: true },
+          { title: t`Details`, value: "message", wrap: true },
         ]}
       />
     </>

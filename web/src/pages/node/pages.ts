@@ -1,4 +1,5 @@
 import { FileBadge, FlaskConical, Gauge, Settings, SquareTerminal, Stethoscope } from "lucide-preact";
+import { t } from "@/lib/i18n";
 import type { Pages } from "@/pages/registry";
 import { can } from "@/state";
 
@@ -11,7 +12,7 @@ export const pages: Pages = {
   node: [
     {
       id: "summary",
-      title: "Summary",
+      title: t`Summary`,
       icon: Gauge,
       order: 10,
       visible: requires("Sys.Audit"),
@@ -19,7 +20,7 @@ export const pages: Pages = {
     },
     {
       id: "shell",
-      title: "Shell",
+      title: t`Shell`,
       icon: SquareTerminal,
       order: 20,
       visible: requires("Sys.Console"),
@@ -27,7 +28,7 @@ export const pages: Pages = {
     },
     {
       id: "doctor",
-      title: "Health checks",
+      title: t`Health checks`,
       icon: Stethoscope,
       order: 25,
       visible: requires("Sys.Audit"),
@@ -35,7 +36,7 @@ export const pages: Pages = {
     },
     {
       id: "selftest",
-      title: "Self-test",
+      title: t`Self-test`,
       icon: FlaskConical,
       order: 26,
       visible: () => can("/", "Sys.Audit"),
@@ -43,7 +44,7 @@ export const pages: Pages = {
     },
     {
       id: "options",
-      title: "Options",
+      title: t`Options`,
       icon: Settings,
       order: 60,
       visible: () => can("/", "Sys.Audit"),
@@ -51,7 +52,7 @@ export const pages: Pages = {
     },
     {
       id: "certificates",
-      title: "Certificates",
+      title: t`Certificates`,
       icon: FileBadge,
       order: 65,
       visible: requires("Sys.Audit"),

@@ -1,10 +1,11 @@
 import { Repeat } from "lucide-preact";
+import { t } from "@/lib/i18n";
 import type { Pages } from "@/pages/registry";
 import { storages } from "@/state";
 
 const page = {
   id: "replication",
-  title: "Replication",
+  title: t`Replication`,
   icon: Repeat,
   order: 46,
   load: () => import("./Replication"),

@@ -1,6 +1,7 @@
 import { Plus } from "lucide-preact";
 import { del, get, post, put, type Result, type Row, url, useApi } from "@/api";
 import { yesNo } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { needs, storages } from "@/state";
 import {
   confirmAction,
@@ -25,21 +26,21 @@ type Definition = Row<"/storage"> & { content?: string; nodes?: string; disable?
 function fieldsOf({ type = "", options = [] }: Partial<StorageType> = {}, isNew = false): Field[] {
   const content = options.find(({ name }) => name === "content");
   return [
-    { name: "storage", label: "Name", required: true, createOnly: true, ...STORAGE_NAME },
+    { name: "storage", label: t`Name`, required: true, createOnly: true, ...STORAGE_NAME },
     ...optionFields(options, {
       ...(isNew && PICKERS[type]),
       content: {
         required: true,
         default: content?.default,
-        options: content?.choices.map((value) => ({ value, label: CONTENT[value] ?? "None" })),
+        options: content?.choices.map((value) => ({ value, label: CONTENT[value] ?? t`None` })),
       },
       nodes: { type: "multiselect", options: nodeOptions },
       "trash-days": { default: isNew ? 2 : undefined },
     }).flatMap((field) => {
       if (type !== "restic" || field.name !== "password") return field;
       return isNew
-        ? passwordFields("Password")
-        : { ...field, hint: "Must open the repository. To set a new one, use Change password." };
+        ? passwordFields(t`Password`)
+        : { ...field, hint: t`Must open the repository. To set a new one, use Change password.` };
     }),
   ];
 }
@@ -48,8 +49,8 @@ const onDone = ({ caution }: Result<"/storage", "post">) => caution && toast(cau
 
 function add(type: StorageType) {
   return openForm({
-    title: `Add storage: ${type.label}`,
-    submitLabel: "Add",
+    title: t`Add storage: ${type.label}`,
+    submitLabel: t`Add`,
     fields: fieldsOf(type, true),
     request: ({ repeated, ...values }) => post("/storage", { type: type.type, ...values }),
     onDone,
@@ -59,7 +60,7 @@ function add(type: StorageType) {
 function edit({ storage, type }: Definition, types: StorageType[]) {
   const path = url`/storage/${storage}`;
   return openForm({
-    title: `Edit storage ${storage}`,
+    title: t`Edit storage ${storage}`,
     fields: fieldsOf(types.find((one) => one.type === type)).map((field) => ({ ...field, readOnly: field.createOnly })),
     load: () => get(path),
     request: (values, initial) => put(path, updateParams(values, initial)),
@@ -69,9 +70,9 @@ function edit({ storage, type }: Definition, types: StorageType[]) {
 
 function remove({ storage }: Definition) {
   return confirmAction(
-    `Remove storage ${storage}`,
+    t`Remove storage ${storage}`,
     withUsers(
-      "The data on the storage is kept, but guests that have disks on it can no longer start.",
+      t`The data on the storage is kept, but guests that have disks on it can no longer start.`,
       "storage",
       storage,
     ),
@@ -98,33 +99,33 @@ export default function Storages() {
           </Notice>
         ))}
       <Table
-        title="Storage"
+        title={t`Storage`}
         query={query}
         rowKey={({ storage }) => storage}
         toolbar={
           <Menu
-            label="Add storage"
+            label={t`Add storage`}
             icon={Plus}
             primary
             actions={types.map((type) => ({ label: type.label, disabled, run: () => add(type) }))}
           />
         }
         actions={(row) => [
-          { label: "Edit", disabled: disabled || (!types.length && "Loading"), run: () => edit(row, types) },
+          { label: t`Edit`, disabled: disabled || (!types.length && t`Loading`), run: () => edit(row, types) },
           ...(row.type === "restic" ? repositoryActions(row.storage, disabled) : []),
-          { label: "Remove", disabled, danger: true, run: () => remove(row) },
+          { label: t`Remove`, disabled, danger: true, run: () => remove(row) },
         ]}
         columns={[
-          { title: "Name", value: "storage", render: renderName },
-          { title: "Type", value: ({ type }) => typeLabel(types, type) },
-          { title: "Content", value: ({ content }) => contentText(content), wrap: true, secondary: true },
-          { title: "Nodes", value: ({ nodes }) => nodes ?? "All", secondary: true },
+          { title: t`Name`, value: "storage", render: renderName },
+          { title: t`Type`, value: ({ type }) => typeLabel(types, type) },
+          { title: t`Content`, value: ({ content }) => contentText(content), wrap: true, secondary: true },
+          { title: t`Nodes`, value: ({ nodes }) => nodes ?? t`All`, secondary: true },
           {
-            title: "Shared",
+            title: t`Shared`,
             value: ({ storage }) => yesNo(storages.value.some((entry) => entry.storage === storage && entry.shared)),
             secondary: true,
           },
-          { title: "Enabled", value: ({ disable }) => yesNo(!disable), secondary: true },
+          { title: t`Enabled`, value: ({ disable }) => yesNo(!disable), secondary: true },
         ]}
       />
     </>

@@ -1,11 +1,12 @@
 import { type Result, type Storage, useApi } from "@/api";
 import { type Graph, Graphs } from "@/components/Graphs";
 import { bytes } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { storagePath } from "@/state";
 import { Card, Loaded, Notice, Stat } from "@/ui";
 import { contentText, typeLabel, useStorageTypes } from "./types";
 
-const GRAPHS: Graph[] = [{ title: "Space", unit: "bytes", series: { used: "Used", total: "Total" } }];
+const GRAPHS: Graph[] = [{ title: t`Space`, unit: "bytes", series: { used: t`Used`, total: t`Total` } }];
 
 export default function Summary({ storage }: { storage: Storage }) {
   const types = useStorageTypes();
@@ -25,15 +26,15 @@ export default function Summary({ storage }: { storage: Storage }) {
             </Notice>
           ))}
           <div class="stats">
-            <Stat label="Used" fraction={status.used_fraction} detail={bytes(status.used)} />
-            <Stat label="Free" value={bytes(status.avail)} detail={`of ${bytes(status.total)}`} />
+            <Stat label={t`Used`} fraction={status.used_fraction} detail={bytes(status.used)} />
+            <Stat label={t`Free`} value={bytes(status.avail)} detail={t`of ${bytes(status.total)}`} />
             <Stat
-              label="Type"
+              label={t`Type`}
               value={typeLabel(types, status.type)}
-              detail={status.shared ? "Shared between nodes" : `Local to ${storage.node}`}
+              detail={status.shared ? t`Shared between nodes` : t`Local to ${storage.node}`}
             />
           </div>
-          <Card title="Allowed content">{contentText(status.content)}</Card>
+          <Card title={t`Allowed content`}>{contentText(status.content)}</Card>
           <Graphs path={storagePath(storage)} graphs={GRAPHS} />
         </>
       )}

@@ -1,6 +1,7 @@
 import { useState } from "preact/hooks";
 import { errorText, get, type Result, url } from "@/api";
 import { bytes } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { Button, type Values } from "@/ui";
 
 interface Props {
@@ -13,21 +14,21 @@ interface Props {
 export function UrlCheck({ node, values, setName }: Props) {
   const [result, setResult] = useState("");
   async function run() {
-    setResult("Checking…");
+    setResult(t`Checking…`);
     try {
       const { filename, size, mimetype } = await get<Result<"/nodes/{node}/query-url-metadata">>(
         url`/nodes/${node}/query-url-metadata`,
         { url: values.url, "verify-certificates": values["verify-certificates"] },
       );
       if (filename) setName(filename);
-      setResult([size ? bytes(size) : "Unknown size", mimetype].filter(Boolean).join(", "));
+      setResult([size ? bytes(size) : t`Unknown size`, mimetype].filter(Boolean).join(", "));
     } catch (error) {
       setResult(errorText(error));
     }
   }
   return (
     <div class="toolbar">
-      <Button label="Check URL" disabled={!values.url && "Enter a URL first"} run={run} />
+      <Button label={t`Check URL`} disabled={!values.url && t`Enter a URL first`} run={run} />
       <small role="status">{result}</small>
     </div>
   );

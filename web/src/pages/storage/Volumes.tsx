@@ -1,6 +1,7 @@
 import { Download, Library, Upload } from "lucide-preact";
 import { del, type Row, type Storage, url, useApi } from "@/api";
 import { bytes, dateTime } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { guests, link, navigate, needs, storagePath } from "@/state";
 import { type Action, Button, type Column, confirmAction, ResourceLink, showDialog, Table } from "@/ui";
 import { downloadVolume } from "./download";
@@ -17,8 +18,8 @@ function renderOwner(volume: Volume) {
   return guest ? <ResourceLink resource={guest} /> : volume.vmid;
 }
 
-const OWNER: Column<Volume> = { title: "Guest", value: "vmid", render: renderOwner, secondary: true };
-const MODIFIED: Column<Volume> = { title: "Modified", value: ({ ctime }) => dateTime(ctime), secondary: true };
+const OWNER: Column<Volume> = { title: t`Guest`, value: "vmid", render: renderOwner, secondary: true };
+const MODIFIED: Column<Volume> = { title: t`Modified`, value: ({ ctime }) => dateTime(ctime), secondary: true };
 
 function Transfers({ storage, content }: { storage: Storage; content: string }) {
   const disabled = needs(`/storage/${storage.storage}`, "Datastore.AllocateTemplate");
@@ -26,15 +27,20 @@ function Transfers({ storage, content }: { storage: Storage; content: string }) 
     <>
       {["vztmpl", "import"].includes(content) && (
         <Button
-          label="Browse catalog"
+          label={t`Browse catalog`}
           icon={Library}
           disabled={disabled}
-          run={() => showDialog("Image catalog", <Catalog storage={storage} content={content} />, true)}
+          run={() => showDialog(t`Image catalog`, <Catalog storage={storage} content={content} />, true)}
         />
       )}
-      {content === "vztmpl" && <Button label="Pull OCI image" disabled={disabled} run={() => pullImage(storage)} />}
-      <Button label="Download from URL" icon={Download} disabled={disabled} run={() => downloadUrl(storage, content)} />
-      <Button label="Upload" icon={Upload} primary disabled={disabled} run={() => upload(storage, content)} />
+      {content === "vztmpl" && <Button label={t`Pull OCI image`} disabled={disabled} run={() => pullImage(storage)} />}
+      <Button
+        label={t`Download from URL`}
+        icon={Download}
+        disabled={disabled}
+        run={() => downloadUrl(storage, content)}
+      />
+      <Button label={t`Upload`} icon={Upload} primary disabled={disabled} run={() => upload(storage, content)} />
     </>
   );
 }
@@ -45,15 +51,15 @@ export function Volumes({ storage, title, types }: { storage: Storage; title: st
   const isDisks = types.includes("images");
   const { data, error } = useApi<Volume[]>(path, isDisks ? {} : { content: types[0] });
   const remove = (volume: Volume): Action => ({
-    label: "Delete",
+    label: t`Delete`,
     danger: true,
     disabled: needs(`/storage/${storage.storage}`, "Datastore.Allocate"),
     run: () =>
       confirmAction(
-        `Delete ${fileName(volume)}`,
-        `${volume.volid} (${bytes(volume.size)}) is deleted, permanently unless it is a guest disk on a storage with a trash.`,
+        t`Delete ${fileName(volume)}`,
+        t`${volume.volid} (${bytes(volume.size)}) is deleted, permanently unless it is a guest disk on a storage with a trash.`,
         del(path + url`/${volume.volid}`),
-        "Delete",
+        t`Delete`,
       ),
   });
   return (
@@ -61,25 +67,25 @@ export function Volumes({ storage, title, types }: { storage: Storage; title: st
       title={title}
       query={{ data: data?.filter(({ content }) => types.includes(content)), error }}
       rowKey={({ volid }) => volid}
-      empty="Nothing is stored here yet."
+      empty={t`Nothing is stored here yet.`}
       toolbar={!isDisks && <Transfers storage={storage} content={types[0]} />}
       actions={(volume) => [
         // The server refuses to delete a disk that its guest uses, so that is not the first action.
         ...(isDisks && ownerOf(volume)
-          ? [{ label: "Open hardware", run: () => navigate(link("guest", volume.vmid, "hardware")) }]
+          ? [{ label: t`Open hardware`, run: () => navigate(link("guest", volume.vmid, "hardware")) }]
           : []),
         remove(volume),
         {
-          label: "Download",
-          disabled: volume.format === "subvol" && "A directory cannot be downloaded. Back up the container instead.",
+          label: t`Download`,
+          disabled: volume.format === "subvol" && t`A directory cannot be downloaded. Back up the container instead.`,
           run: () => downloadVolume(storage, volume.volid),
         },
       ]}
       columns={[
-        { title: "Name", value: fileName, wrap: true },
+        { title: t`Name`, value: fileName, wrap: true },
         isDisks ? OWNER : MODIFIED,
-        { title: "Format", value: "format", secondary: true },
-        { title: "Size", value: "size", render: ({ size }) => bytes(size) },
+        { title: t`Format`, value: "format", secondary: true },
+        { title: t`Size`, value: "size", render: ({ size }) => bytes(size) },
       ]}
     />
   );

@@ -1,6 +1,7 @@
 import { Database, Disc, FileBox, FileCode, Gauge, HardDrive, Import, type LucideIcon, Trash2 } from "lucide-preact";
 import { h } from "preact";
 import { splitList } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import type { PageOf, Pages, ScopeProps } from "@/pages/registry";
 import { can, canAnywhere } from "@/state";
 
@@ -22,7 +23,7 @@ export const pages: Pages = {
   datacenter: [
     {
       id: "storage",
-      title: "Storage",
+      title: t`Storage`,
       icon: Database,
       order: 40,
       visible: () => canAnywhere("Datastore.Audit", "Datastore.Allocate"),
@@ -30,7 +31,7 @@ export const pages: Pages = {
     },
     {
       id: "trash",
-      title: "Trash",
+      title: t`Trash`,
       icon: Trash2,
       order: 41,
       visible: () => can("/storage", "Datastore.Allocate"),
@@ -38,11 +39,11 @@ export const pages: Pages = {
     },
   ],
   storage: [
-    { id: "summary", title: "Summary", icon: Gauge, order: 10, load: () => import("./Summary") },
-    contentPage("Guest disks", HardDrive, "images", "rootdir"),
-    contentPage("ISO images", Disc, "iso"),
-    contentPage("CT templates", FileBox, "vztmpl"),
-    contentPage("Disk images", Import, "import"),
-    contentPage("Snippets", FileCode, "snippets"),
+    { id: "summary", title: t`Summary`, icon: Gauge, order: 10, load: () => import("./Summary") },
+    contentPage(t`Guest disks`, HardDrive, "images", "rootdir"),
+    contentPage(t`ISO images`, Disc, "iso"),
+    contentPage(t`CT templates`, FileBox, "vztmpl"),
+    contentPage(t`Disk images`, Import, "import"),
+    contentPage(t`Snippets`, FileCode, "snippets"),
   ],
 };

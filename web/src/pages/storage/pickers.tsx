@@ -1,7 +1,9 @@
 /** Fields that list what a storage can be built on. */
+
 import { useState } from "preact/hooks";
 import { errorText, get, type Params, url } from "@/api";
 import { splitList } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { onlineNodes } from "@/state";
 import { Button, type Field, listOptions, type Values } from "@/ui";
 import "@/styles/admin.css";
@@ -9,10 +11,10 @@ import "@/styles/admin.css";
 type Found = Record<string, string>;
 
 export const STORAGE_NAME: Partial<Field> = {
-  hint: "Letters, digits, -, _ and dots. It starts with a letter and ends with a letter or digit.",
+  hint: t`Letters, digits, -, _ and dots. It starts with a letter and ends with a letter or digit.`,
   validate: (value) =>
     !/^[a-z][\w.-]*[a-z0-9]$/i.test(String(value)) &&
-    "Use at least two letters, digits, -, _ or dots, without spaces. Start with a letter, and end with a letter or digit.",
+    t`Use at least two letters, digits, -, _ or dots, without spaces. Start with a letter, and end with a letter or digit.`,
 };
 
 /** Scan from a node that will use the storage. */
@@ -32,14 +34,14 @@ interface ScanProps {
 function Scan({ path, params, noun, column, choose }: ScanProps) {
   const [result, setResult] = useState<Found[] | string>([]);
   async function run() {
-    setResult("Scanning…");
+    setResult(t`Scanning…`);
     const found = await get<Found[]>(path, params).catch(errorText);
-    setResult(found.length ? found : `The server lists no ${noun}.`);
+    setResult(found.length ? found : t`The server lists no ${noun}.`);
   }
-  const disabled = !(params.server || params.portal) && "Enter the server's address first";
+  const disabled = !(params.server || params.portal) && t`Enter the server's address first`;
   return (
     <div class="scan-results">
-      <Button label={`List ${noun}`} disabled={disabled} run={run} />
+      <Button label={t`List ${noun}`} disabled={disabled} run={run} />
       {typeof result === "string" ? (
         <small role="status">{result}</small>
       ) : (
@@ -73,15 +75,15 @@ function local(type: string, column: string, needsGroup = false): Partial<Field>
       needsGroup && !values.vgname
         ? []
         : listOptions(scanPath(values, type), column, { vg: needsGroup ? values.vgname : undefined })(),
-    note: (values) => <small>The list is from {scanNode(values)}.</small>,
+    note: (values) => <small>{t`The list is from ${scanNode(values)}.`}</small>,
   };
 }
 
 /** By storage type and field name. */
 export const PICKERS: Record<string, Record<string, Partial<Field>>> = {
-  nfs: remote("nfs", "export", "exports", "path", "server"),
-  cifs: remote("cifs", "share", "shares", "share", "server", "username", "password", "domain"),
-  iscsi: remote("iscsi", "target", "targets", "target", "portal"),
+  nfs: remote("nfs", "export", t`exports`, "path", "server"),
+  cifs: remote("cifs", "share", t`shares`, "share", "server", "username", "password", "domain"),
+  iscsi: remote("iscsi", "target", t`targets`, "target", "portal"),
   lvm: { vgname: local("lvm", "vg") },
   lvmthin: { vgname: local("lvm", "vg"), thinpool: local("lvmthin", "lv", true) },
   zfspool: { pool: local("zfs", "pool") },

@@ -1,9 +1,11 @@
 /** Dialogs that put a file on a storage. */
+
 import { signal } from "@preact/signals";
 import { API_ROOT, ApiError, encode, post, put, type Row, type Storage, url, useApi } from "@/api";
 import { expired } from "@/api/credentials";
 import { shellCommand } from "@/lib/cli";
 import { bytes } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { session, storagePath } from "@/state";
 import { Button, type Field, openForm, Table, type Values } from "@/ui";
 import { UrlCheck } from "./UrlCheck";
@@ -11,15 +13,15 @@ import { UrlCheck } from "./UrlCheck";
 type Template = Row<"/nodes/{node}/aplinfo">;
 
 const FILE_FIELDS: Field[] = [
-  { name: "filename", label: "File name", required: true, wide: true },
+  { name: "filename", label: t`File name`, required: true, wide: true },
   {
     name: "checksum-algorithm",
-    label: "Checksum type",
-    placeholder: "None",
+    label: t`Checksum type`,
+    placeholder: t`None`,
     options: ["sha256", "sha512", "sha1", "md5"],
   },
-  { name: "checksum", label: "Checksum", required: true, when: (values) => values["checksum-algorithm"] },
-  { name: "overwrite", label: "Replace an existing file of this name", type: "checkbox", default: 0 },
+  { name: "checksum", label: t`Checksum`, required: true, when: (values) => values["checksum-algorithm"] },
+  { name: "overwrite", label: t`Replace an existing file of this name`, type: "checkbox", default: 0 },
 ];
 
 const safeName = (name = "") => name.replace(/[^\w.+-]/g, "_");
@@ -40,7 +42,7 @@ function sendFile(request: XMLHttpRequest, path: string, { file, filename, ...pa
       const { status, response } = request;
       if (status === 401) expired.value = true;
       if (status === 200) resolve(response.data);
-      else reject(new ApiError(response?.message ?? "The upload was interrupted.", status, response?.errors));
+      else reject(new ApiError(response?.message ?? t`The upload was interrupted.`, status, response?.errors));
     };
     request.send(body);
   });
@@ -59,12 +61,12 @@ export function upload(storage: Storage, content: string, onDone?: OnDone) {
     progress.value = undefined;
   });
   return openForm({
-    title: `Upload to ${storage.storage}`,
-    submitLabel: "Upload",
+    title: t`Upload to ${storage.storage}`,
+    submitLabel: t`Upload`,
     fields: [
       {
         name: "file",
-        label: "File",
+        label: t`File`,
         type: "file",
         required: true,
         suggest: ({ file }) => ({ filename: safeName((file as File | undefined)?.name) }),
@@ -88,11 +90,9 @@ export function upload(storage: Storage, content: string, onDone?: OnDone) {
     preview: () =>
       progress.value && (
         <div class="toolbar">
-          <progress aria-label="Upload progress" value={progress.value.loaded} max={progress.value.total} />
-          <span class="grow">
-            {bytes(progress.value.loaded)} of {bytes(progress.value.total)}
-          </span>
-          <Button label="Cancel upload" danger run={() => request.abort()} />
+          <progress aria-label={t`Upload progress`} value={progress.value.loaded} max={progress.value.total} />
+          <span class="grow">{t`${bytes(progress.value.loaded)} of ${bytes(progress.value.total)}`}</span>
+          <Button label={t`Cancel upload`} danger run={() => request.abort()} />
         </div>
       ),
   });
@@ -100,8 +100,8 @@ export function upload(storage: Storage, content: string, onDone?: OnDone) {
 
 export function downloadUrl(storage: Storage, content: string, onDone?: OnDone) {
   return openForm({
-    title: `Download to ${storage.storage}`,
-    submitLabel: "Download",
+    title: t`Download to ${storage.storage}`,
+    submitLabel: t`Download`,
     fields: [
       {
         name: "url",
@@ -121,7 +121,7 @@ export function downloadUrl(storage: Storage, content: string, onDone?: OnDone) 
       ...FILE_FIELDS,
       {
         name: "verify-certificates",
-        label: "Verify the server's certificate",
+        label: t`Verify the server's certificate`,
         type: "checkbox",
         default: 1,
         advanced: true,
@@ -134,16 +134,16 @@ export function downloadUrl(storage: Storage, content: string, onDone?: OnDone) 
 
 export function pullImage(storage: Storage) {
   return openForm({
-    title: `Pull an OCI image to ${storage.storage}`,
-    submitLabel: "Pull",
+    title: t`Pull an OCI image to ${storage.storage}`,
+    submitLabel: t`Pull`,
     fields: [
-      { name: "reference", label: "Image", required: true, wide: true, placeholder: "docker.io/library/nginx:1.27" },
-      { name: "filename", label: "File name", wide: true, placeholder: "The image's name and tag" },
-      { name: "username", label: "User name" },
-      { name: "password", label: "Password", type: "password", required: true, when: (values) => values.username },
+      { name: "reference", label: t`Image`, required: true, wide: true, placeholder: "docker.io/library/nginx:1.27" },
+      { name: "filename", label: t`File name`, wide: true, placeholder: t`The image's name and tag` },
+      { name: "username", label: t`User name` },
+      { name: "password", label: t`Password`, type: "password", required: true, when: (values) => values.username },
       {
         name: "verify-certificates",
-        label: "Verify the registry's certificate",
+        label: t`Verify the registry's certificate`,
         type: "checkbox",
         default: 1,
         advanced: true,
@@ -159,29 +159,29 @@ export function Catalog({ storage: { node, storage }, content }: { storage: Stor
   const query = useApi<Template[]>(path, { content });
   const update = () =>
     openForm({
-      title: "Update the image list",
-      submitLabel: "Update",
-      intro: `${node} downloads the list from the configured image sources.`,
+      title: t`Update the image list`,
+      submitLabel: t`Update`,
+      intro: t`${node} downloads the list from the configured image sources.`,
       request: () => put(path),
     });
   const download = ({ template }: Template) =>
     openForm({
-      title: `Download to ${storage}`,
-      submitLabel: "Download",
+      title: t`Download to ${storage}`,
+      submitLabel: t`Download`,
       intro: template,
       request: () => post(path, { storage, template }),
     });
   return (
     <Table
-      title="Available images"
+      title={t`Available images`}
       rowKey={({ template }) => template}
       query={query}
-      empty="Update the list to see the available images."
-      toolbar={<Button label="Update list" run={update} />}
-      actions={(entry) => [{ label: "Download", run: () => download(entry) }]}
+      empty={t`Update the list to see the available images.`}
+      toolbar={<Button label={t`Update list`} run={update} />}
+      actions={(entry) => [{ label: t`Download`, run: () => download(entry) }]}
       columns={[
-        { title: "Name", value: "template" },
-        { title: "Description", value: "headline", secondary: true },
+        { title: t`Name`, value: "template" },
+        { title: t`Description`, value: "headline", secondary: true },
       ]}
     />
   );

@@ -1,16 +1,18 @@
 /** The storage types and content types. */
+
 import { useApi } from "@/api";
 import { splitList } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import type { OptionDefinition } from "@/ui";
 
 export const CONTENT: Record<string, string> = {
-  images: "VM disks",
-  rootdir: "Container disks",
-  iso: "ISO images",
-  vztmpl: "Container templates",
-  backup: "Backups",
-  snippets: "Snippets",
-  import: "Images to import",
+  images: t`VM disks`,
+  rootdir: t`Container disks`,
+  iso: t`ISO images`,
+  vztmpl: t`Container templates`,
+  backup: t`Backups`,
+  snippets: t`Snippets`,
+  import: t`Images to import`,
 };
 export const contentText = (content: unknown) =>
   splitList(content)

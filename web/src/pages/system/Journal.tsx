@@ -2,6 +2,7 @@ import { ArrowUp } from "lucide-preact";
 import { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 import { get, type Params, url, useApi, useQuery } from "@/api";
 import { dateTime } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { Button, Card, Loaded } from "@/ui";
 import { journalFilter } from "./journalFilter";
 import { withoutSystemd } from "./systemd";
@@ -30,7 +31,7 @@ const PAGE = 500;
 const KEPT = 5000;
 const POLL_MS = 2000;
 const KERNEL = "kernel";
-const PRIORITIES = { "": "All priorities", 3: "Errors", 4: "Warnings and errors", 6: "All but debug" };
+const PRIORITIES = { "": t`All priorities`, 3: t`Errors`, 4: t`Warnings and errors`, 6: t`All but debug` };
 
 async function read(path: string, params: Params): Promise<Batch[]> {
   const items = await get<Item[]>(path, { ...params, structured: true, lastentries: PAGE });
@@ -44,10 +45,10 @@ function Lines({ items }: Batch) {
   return useMemo(
     () => (
       <div>
-        {items.map(({ ty, t = 0, id, pid, p = 6, msg }, index) => (
+        {items.map(({ ty, t: time = 0, id, pid, p = 6, msg }, index) => (
           <div key={index} class={p <= 3 ? "error" : p === 4 ? "warning" : undefined}>
-            <span class="muted">{dateTime(t / 1e6)}</span>{" "}
-            {ty === "reboot" ? "-- Reboot --" : `${id ?? ""}${pid ? `[${pid}]` : ""}: ${msg}`}
+            <span class="muted">{dateTime(time / 1e6)}</span>{" "}
+            {ty === "reboot" ? t`-- Reboot --` : `${id ?? ""}${pid ? `[${pid}]` : ""}: ${msg}`}
           </div>
         ))}
       </div>
@@ -102,11 +103,11 @@ function Entries({ path, params, isFollowing }: { path: string; params: Params; 
         {() => (
           // biome-ignore lint/a11y/noNoninteractiveTabindex: keyboard users must be able to scroll
           <div ref={box} class="log journal" role="log" aria-live="off" tabIndex={0} onScroll={onScroll}>
-            {hasOlder && <Button label="Show older entries" icon={ArrowUp} run={readOlder} />}
+            {hasOlder && <Button label={t`Show older entries`} icon={ArrowUp} run={readOlder} />}
             {batches.map((batch) => (
               <Lines key={batch.first} {...batch} />
             ))}
-            {batches.length === 0 && "No entries match."}
+            {batches.length === 0 && t`No entries match.`}
           </div>
         )}
       </Loaded>
@@ -134,16 +135,16 @@ export default function Journal({ node }: { node: string }) {
     until: filter.until ? Math.max(1, Math.floor(Date.parse(filter.until) / 1000) + 60) : undefined,
   };
   return (
-    <Card title="Journal">
+    <Card title={t`Journal`}>
       <div class="toolbar journal-filters">
-        <input type="search" aria-label="Search" placeholder="Search" {...bind("search")} />
-        <input type="search" aria-label="Unit" placeholder="All units" list="journal-units" {...bind("unit")} />
+        <input type="search" aria-label={t`Search`} placeholder={t`Search`} {...bind("search")} />
+        <input type="search" aria-label={t`Unit`} placeholder={t`All units`} list="journal-units" {...bind("unit")} />
         <datalist id="journal-units">
           {[KERNEL, "kvorum-*", ...units].map((unit) => (
             <option key={unit} value={unit} />
           ))}
         </datalist>
-        <select aria-label="Priority" value={filter.priority} onChange={bind("priority").onChange}>
+        <select aria-label={t`Priority`} value={filter.priority} onChange={bind("priority").onChange}>
           {Object.entries(PRIORITIES)
             .sort()
             .map(([value, label]) => (
@@ -153,7 +154,7 @@ export default function Journal({ node }: { node: string }) {
             ))}
         </select>
         <label>
-          Until <input type="datetime-local" {...bind("until")} />
+          {t`Until`} <input type="datetime-local" {...bind("until")} />
         </label>
         <label>
           <input
@@ -162,7 +163,7 @@ export default function Journal({ node }: { node: string }) {
             disabled={Boolean(filter.until)}
             onChange={() => setFollowing(!isFollowing)}
           />{" "}
-          Follow
+          {t`Follow`}
         </label>
       </div>
       <Entries

@@ -1,4 +1,5 @@
 import { post, type Result, url, useApi } from "@/api";
+import { t, verbatim } from "@/lib/i18n";
 import { needs } from "@/state";
 import { Notice, runRequest, Status, Table } from "@/ui";
 
@@ -11,9 +12,7 @@ export default function Repositories({ node }: { node: string }) {
   return (
     <>
       {data?.errors.map(({ path, error }) => (
-        <Notice key={path} tone="error">
-          apt cannot read {path}: {error}.
-        </Notice>
+        <Notice key={path} tone="error">{t`apt cannot read ${path}: ${error}.`}</Notice>
       ))}
       {data?.infos.map(({ path, index, message }) => (
         <Notice key={`${path} ${index}`} tone="warning">
@@ -21,22 +20,22 @@ export default function Repositories({ node }: { node: string }) {
         </Notice>
       ))}
       <Table
-        title="Repositories"
+        title={t`Repositories`}
         query={{ data: rows, error }}
         rowKey={({ path, index }) => `${path} ${index}`}
-        empty="No repositories. Add a file to /etc/apt/sources.list.d on the node."
+        empty={t`No repositories. Add a file to /etc/apt/sources.list.d on the node.`}
         columns={[
-          { title: "Address", value: (one) => one.URIs.join(" "), wrap: true },
+          { title: t`Address`, value: (one) => one.URIs.join(" "), wrap: true },
           {
-            title: "Status",
-            value: "Enabled",
+            title: t`Status`,
+            value: verbatim("Enabled"),
             render: (one) => <Status value={one.Enabled ? "enabled" : "disabled"} />,
           },
-          { title: "Suites", value: (one) => one.Suites.join(" "), wrap: true },
-          { title: "Components", value: (one) => one.Components?.join(" "), wrap: true, secondary: true },
-          { title: "Types", value: (one) => one.Types.join(" "), secondary: true },
+          { title: t`Suites`, value: (one) => one.Suites.join(" "), wrap: true },
+          { title: t`Components`, value: (one) => one.Components?.join(" "), wrap: true, secondary: true },
+          { title: t`Types`, value: (one) => one.Types.join(" "), secondary: true },
           {
-            title: "File",
+            title: t`File`,
             value: "path",
             secondary: true,
             wrap: true,
@@ -47,7 +46,7 @@ export default function Repositories({ node }: { node: string }) {
         ]}
         actions={({ path, index, Enabled }) => [
           {
-            label: Enabled ? "Disable" : "Enable",
+            label: Enabled ? t`Disable` : t`Enable`,
             disabled: needs(`/nodes/${node}`, "Sys.Modify"),
             run: () => runRequest(post(route, { path, index, enabled: !Enabled, digest: data?.digest })),
           },

@@ -1,5 +1,6 @@
 import { FileText, List, PackageCheck, RotateCw } from "lucide-preact";
 import { post, type Result, type Row, url, useApi } from "@/api";
+import { t, verbatim } from "@/lib/i18n";
 import { cannotUpdate, startUpdate } from "@/pages/update/start";
 import { can, link, needs } from "@/state";
 import { Badge, Button, Copyable, Loaded, Notice, runRequest, showDialog, Table, type Tone } from "@/ui";
@@ -7,17 +8,17 @@ import { Badge, Button, Copyable, Loaded, Notice, runRequest, showDialog, Table,
 type Update = Row<"/nodes/{node}/apt/update">;
 
 const ACTIONS: Record<string, string> = {
-  install: "New",
-  downgrade: "Downgrade",
-  remove: "Removed",
-  keep: "Held back",
+  install: t`New`,
+  downgrade: t`Downgrade`,
+  remove: t`Removed`,
+  keep: t`Held back`,
 };
 
 function notesOf({ Action, Security, NeedsReboot }: Update): [string, Tone][] {
   const notes: [string, Tone][] = [
     [ACTIONS[Action], Action === "install" ? "neutral" : "warning"],
-    [Security ? "Security" : "", "error"],
-    [NeedsReboot ? "Reboot" : "", "info"],
+    [Security ? t`Security` : "", "error"],
+    [NeedsReboot ? t`Reboot` : "", "info"],
   ];
   return notes.filter(([text]) => text);
 }
@@ -47,10 +48,10 @@ function Versions({ node }: { node: string }) {
     ManagerVersion,
   }: Row<"/nodes/{node}/apt/versions">) =>
     `${Package}: ${OldVersion}${CurrentState === "Installed" ? "" : ` (${CurrentState})`}${
-      RunningKernel ? ` (running: ${ManagerVersion}, kernel ${RunningKernel})` : ""
+      RunningKernel ? verbatim(` (running: ${ManagerVersion}, kernel ${RunningKernel})`) : ""
     }`;
   return (
-    <Loaded query={query}>{(rows) => <Copyable text={rows.map(line).join("\n") || "None is installed."} />}</Loaded>
+    <Loaded query={query}>{(rows) => <Copyable text={rows.map(line).join("\n") || t`None is installed.`} />}</Loaded>
   );
 }
 
@@ -59,14 +60,8 @@ function RebootNotice({ node }: { node: string }) {
   if (!data?.required) return null;
   return (
     <Notice tone="warning">
-      <p>
-        {node} needs a reboot: {data.reasons.join("; ")}.
-      </p>
-      {can("/", "Sys.Audit") && (
-        <a class="button" href={link("node", node, "maintenance")}>
-          Open Maintenance
-        </a>
-      )}
+      <p>{t`${node} needs a reboot: ${data.reasons.join("; ")}.`}</p>
+      {can("/", "Sys.Audit") && <a class="button" href={link("node", node, "maintenance")}>{t`Open Maintenance`}</a>}
     </Notice>
   );
 }
@@ -79,33 +74,33 @@ export default function Updates({ node }: { node: string }) {
     <>
       <RebootNotice node={node} />
       <Table
-        title="Updates"
+        title={t`Updates`}
         query={denied ? { data: [] } : query}
         rowKey={(update) => update.Package}
-        empty={denied || "The package lists have no updates. They are refreshed once a day."}
+        empty={denied || t`The package lists have no updates. They are refreshed once a day.`}
         toolbar={
           <>
-            <Button label="Refresh" icon={RotateCw} disabled={denied} run={() => runRequest(post(path))} />
+            <Button label={t`Refresh`} icon={RotateCw} disabled={denied} run={() => runRequest(post(path))} />
             <Button
-              label="Upgrade"
+              label={t`Upgrade`}
               icon={PackageCheck}
               primary
               disabled={cannotUpdate()}
               run={() => startUpdate(node)}
             />
             <Button
-              label="Package versions"
+              label={t`Package versions`}
               icon={List}
-              run={() => showDialog(`Package versions of ${node}`, <Versions node={node} />)}
+              run={() => showDialog(t`Package versions of ${node}`, <Versions node={node} />)}
             />
           </>
         }
         columns={[
-          { title: "Package", value: "Package" },
-          { title: "Installed", value: "OldVersion", secondary: true },
-          { title: "Available", value: (update) => (update.Action === "remove" ? "" : update.Version) },
+          { title: t`Package`, value: verbatim("Package") },
+          { title: t`Installed`, value: "OldVersion", secondary: true },
+          { title: t`Available`, value: (update) => (update.Action === "remove" ? "" : update.Version) },
           {
-            title: "Notes",
+            title: t`Notes`,
             value: (update) =>
               notesOf(update)
                 .map(([text]) => text)
@@ -119,14 +114,14 @@ export default function Updates({ node }: { node: string }) {
                 " ",
               ]),
           },
-          { title: "Origin", value: "Origin", wideOnly: true },
-          { title: "Description", value: "Title", wideOnly: true, wrap: true },
+          { title: t`Origin`, value: verbatim("Origin"), wideOnly: true },
+          { title: t`Description`, value: verbatim("Title"), wideOnly: true, wrap: true },
         ]}
         actions={(update) => [
           {
-            label: "Changelog",
+            label: t`Changelog`,
             icon: FileText,
-            run: () => showDialog(`Changelog of ${update.Package}`, <Changelog node={node} update={update} />, true),
+            run: () => showDialog(t`Changelog of ${update.Package}`, <Changelog node={node} update={update} />, true),
           },
         ]}
       />

@@ -1,4 +1,5 @@
 import { Cog, Library, PackagePlus, ScrollText } from "lucide-preact";
+import { t } from "@/lib/i18n";
 import type { Pages } from "@/pages/registry";
 import { can } from "@/state";
 
@@ -11,7 +12,7 @@ export const pages: Pages = {
   node: [
     {
       id: "updates",
-      title: "Updates",
+      title: t`Updates`,
       icon: PackagePlus,
       order: 27,
       visible: requires("Sys.Audit"),
@@ -19,7 +20,7 @@ export const pages: Pages = {
     },
     {
       id: "repositories",
-      title: "Repositories",
+      title: t`Repositories`,
       icon: Library,
       order: 28,
       visible: requires("Sys.Audit"),
@@ -27,7 +28,7 @@ export const pages: Pages = {
     },
     {
       id: "services",
-      title: "Services",
+      title: t`Services`,
       icon: Cog,
       order: 62,
       visible: requires("Sys.Audit"),
@@ -35,7 +36,7 @@ export const pages: Pages = {
     },
     {
       id: "journal",
-      title: "Journal",
+      title: t`Journal`,
       icon: ScrollText,
       order: 79,
       visible: requires("Sys.Syslog"),

@@ -2,6 +2,7 @@ import { Pencil } from "lucide-preact";
 import { useEffect, useState } from "preact/hooks";
 import { get, put, type Result, url, useQuery } from "@/api";
 import { duration, yesNo } from "@/lib/format";
+import { t } from "@/lib/i18n";
 import { needs } from "@/state";
 import { Button, Card, Facts, Loaded, Notice, openForm } from "@/ui";
 
@@ -29,12 +30,12 @@ export default function Time({ node }: { node: string }) {
   const query = useQuery(path, () => readTime(path));
   const edit = () =>
     openForm({
-      title: `Change the time zone of ${node}`,
-      intro: "Backup, snapshot and replication schedules on this node follow its time zone.",
+      title: t`Change the time zone of ${node}`,
+      intro: t`Backup, snapshot and replication schedules on this node follow its time zone.`,
       fields: [
         {
           name: "timezone",
-          label: "Time zone",
+          label: t`Time zone`,
           type: "text",
           required: true,
           options: [...new Set(["UTC", ...Intl.supportedValuesOf("timeZone")])],
@@ -45,9 +46,9 @@ export default function Time({ node }: { node: string }) {
     });
   return (
     <Card
-      title="Time"
+      title={t`Time`}
       toolbar={
-        <Button label="Change time zone" icon={Pencil} disabled={needs(`/nodes/${node}`, "Sys.Modify")} run={edit} />
+        <Button label={t`Change time zone`} icon={Pencil} disabled={needs(`/nodes/${node}`, "Sys.Modify")} run={edit} />
       }
     >
       <Loaded query={query}>
@@ -55,16 +56,17 @@ export default function Time({ node }: { node: string }) {
           <>
             {Math.abs(time - readAt) > DRIFT_S && (
               <Notice tone="warning">
-                The clock of {node} is {duration(Math.abs(time - readAt))} {time > readAt ? "ahead of" : "behind"} this
-                computer's. Check that both use NTP.
+                {time > readAt
+                  ? t`The clock of ${node} is ${duration(time - readAt)} ahead of this computer's. Check that both use NTP.`
+                  : t`The clock of ${node} is ${duration(readAt - time)} behind this computer's. Check that both use NTP.`}
               </Notice>
             )}
             <Facts
               items={{
-                "Time zone": timezone,
-                "Local time": <Clock localtime={localtime} readAt={readAt} />,
-                Synchronized: synchronized !== undefined && yesNo(synchronized),
-                "Time service": synchronized !== undefined && (service ?? "None is running"),
+                [t`Time zone`]: timezone,
+                [t`Local time`]: <Clock localtime={localtime} readAt={readAt} />,
+                [t`Synchronized`]: synchronized !== undefined && yesNo(synchronized),
+                [t`Time service`]: synchronized !== undefined && (service ?? t`None is running`),
               }}
             />
           </>

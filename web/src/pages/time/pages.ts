@@ -1,4 +1,5 @@
 import { Clock } from "lucide-preact";
+import { t } from "@/lib/i18n";
 import type { Pages } from "@/pages/registry";
 import { can } from "@/state";
 
@@ -6,7 +7,7 @@ export const pages: Pages = {
   node: [
     {
       id: "time",
-      title: "Time",
+      title: t`Time`,
       icon: Clock,
       order: 61,
       visible: ({ node }) => can(`/nodes/${node}`, "Sys.Audit"),

@@ -1,9 +1,12 @@
 /** The progress of a rolling update, and what the next one would install. */
+
 import { Pause, Play, RefreshCw, X } from "lucide-preact";
 import { useState } from "preact/hooks";
 import { get, post, type Result, send, url, useApi, useQuery } from "@/api";
 import { shellCommand } from "@/lib/cli";
-import { capitalize, dateTime } from "@/lib/format";
+import { dateTime } from "@/lib/format";
+import { t } from "@/lib/i18n";
+import { stateLabel } from "@/lib/states";
 import { link, onlineNodes } from "@/state";
 import { Badge, Button, Loaded, Notice, openForm, reportTask, showDialog, Table, type Tone } from "@/ui";
 import {
@@ -20,24 +23,24 @@ import {
 type Update = NonNullable<Result<"/cluster/update">["update"]>;
 
 const STEPS: Record<string, string> = {
-  pending: "Waiting",
-  refresh: "Refreshing",
-  check: "Checking",
-  upgrade: "Upgrading",
-  drain: "Moving guests away",
-  reboot: "Rebooting",
-  verify: "Checking health",
-  restore: "Restoring guests",
-  done: "Done",
+  pending: t`Waiting`,
+  refresh: t`Refreshing`,
+  check: t`Checking`,
+  upgrade: t`Upgrading`,
+  drain: t`Moving guests away`,
+  reboot: t`Rebooting`,
+  verify: t`Checking health`,
+  restore: t`Restoring guests`,
+  done: t`Done`,
 };
 const STATES: Record<string, [Tone, string]> = {
-  running: ["info", "is running. It continues if you close this page or this node reboots"],
-  pausing: ["info", "pauses before the next upgrade or drain"],
-  paused: ["warning", "is paused"],
-  cancelling: ["info", "ends once the current node has its guests back"],
-  cancelled: ["neutral", "was cancelled"],
-  failed: ["error", "has failed"],
-  finished: ["ok", "has finished"],
+  running: ["info", t`is running. It continues if you close this page or this node reboots`],
+  pausing: ["info", t`pauses before the next upgrade or drain`],
+  paused: ["warning", t`is paused`],
+  cancelling: ["info", t`ends once the current node has its guests back`],
+  cancelled: ["neutral", t`was cancelled`],
+  failed: ["error", t`has failed`],
+  finished: ["ok", t`has finished`],
 };
 
 const isOver = ({ state }: Update) => state === "finished" || state === "cancelled";
@@ -49,7 +52,7 @@ function Log({ node }: { node: string }) {
       {({ text }) => (
         // biome-ignore lint/a11y/noNoninteractiveTabindex: keyboard users must be able to scroll
         <pre class="log" tabIndex={0}>
-          {text || "The log is empty."}
+          {text || t`The log is empty.`}
         </pre>
       )}
     </Loaded>
@@ -59,9 +62,9 @@ function Log({ node }: { node: string }) {
 function resume({ options }: Update) {
   const isSet = (name: string) => options?.[name.replace("-", "_") as keyof typeof options];
   return openForm({
-    title: "Resume the update",
-    submitLabel: "Resume",
-    intro: "The update continues where it stopped.",
+    title: t`Resume the update`,
+    submitLabel: t`Resume`,
+    intro: t`The update continues where it stopped.`,
     fields: PERMISSIONS.filter(({ name }) => !isSet(name)),
     request: (values) => post("/cluster/update/resume", values),
     cli: (values) => shellCommand("kvorum", "cluster", "update", "resume", ...permissionFlags(values)),
@@ -71,16 +74,16 @@ function resume({ options }: Update) {
 
 function cancel() {
   return openForm({
-    title: "Cancel the update",
-    submitLabel: "End the update",
-    intro: "A running upgrade or reboot is completed, and that node gets its guests back. Installed packages stay.",
+    title: t`Cancel the update`,
+    submitLabel: t`End the update`,
+    intro: t`A running upgrade or reboot is completed, and that node gets its guests back. Installed packages stay.`,
     fields: [
       {
         name: "force",
-        label: "End it now",
+        label: t`End it now`,
         type: "checkbox",
         wide: true,
-        hint: "For a node that does not return. Guests and HA maintenance stay as they are.",
+        hint: t`For a node that does not return. Guests and HA maintenance stay as they are.`,
       },
     ],
     request: (values) => post("/cluster/update/cancel", values),
@@ -91,53 +94,51 @@ function cancel() {
 
 function Progress({ update }: { update: Update }) {
   const { state, error, user, start_time } = update;
-  const [tone, text] = STATES[state] ?? ["info", `is ${state}`];
+  const [tone, text] = STATES[state] ?? ["info", t`is ${state}`];
   const disabled = cannotUpdate();
   const toolbar = !isOver(update) && (
     <>
       {state === "running" && (
-        <Button label="Pause" icon={Pause} disabled={disabled} run={() => send(post("/cluster/update/pause"))} />
+        <Button label={t`Pause`} icon={Pause} disabled={disabled} run={() => send(post("/cluster/update/pause"))} />
       )}
       {["pausing", "paused", "failed"].includes(state) && (
-        <Button label="Resume" icon={Play} primary disabled={disabled} run={() => resume(update)} />
+        <Button label={t`Resume`} icon={Play} primary disabled={disabled} run={() => resume(update)} />
       )}
-      <Button label="Cancel update" icon={X} disabled={disabled} run={cancel} />
+      <Button label={t`Cancel update`} icon={X} disabled={disabled} run={cancel} />
     </>
   );
   const stepTone = (step: string) => (step === "done" ? "ok" : step === "pending" ? "neutral" : tone);
   return (
     <>
       <Notice tone={error && isOver(update) ? "warning" : tone}>
-        <p>
-          The update that {user} started on {dateTime(start_time)} {text}.
-        </p>
+        <p>{t`The update that ${user} started on ${dateTime(start_time)} ${text}.`}</p>
         {error && <p>{withLabels(error)}</p>}
       </Notice>
       <Table
-        title={isOver(update) ? "Latest update" : "Progress"}
+        title={isOver(update) ? t`Latest update` : t`Progress`}
         query={{ data: update.nodes }}
         rowKey={({ name }) => name}
         toolbar={toolbar}
         columns={[
-          { title: "Node", value: "name" },
+          { title: t`Node`, value: "name" },
           {
-            title: "Step",
+            title: t`Step`,
             value: "step",
-            render: ({ step }) => <Badge tone={stepTone(step)}>{STEPS[step] ?? capitalize(step)}</Badge>,
+            render: ({ step }) => <Badge tone={stepTone(step)}>{STEPS[step] ?? stateLabel(step)}</Badge>,
           },
-          { title: "Packages", value: "package_count", wideOnly: true },
-          { title: "Rebooted", value: ({ rebooted }) => (rebooted ? "Yes" : "No"), wideOnly: true },
+          { title: t`Packages`, value: "package_count", wideOnly: true },
+          { title: t`Rebooted`, value: ({ rebooted }) => (rebooted ? t`Yes` : t`No`), wideOnly: true },
           {
-            title: "Details",
+            title: t`Details`,
             value: ({ detail, remarks }) => withLabels([detail, ...remarks].filter(Boolean).join("; ")),
             wrap: true,
           },
         ]}
         actions={({ name, step }) => [
           {
-            label: "Log",
-            disabled: step === "pending" && "The update has not reached this node",
-            run: () => showDialog(`Update log of ${name}`, <Log node={name} />, true),
+            label: t`Log`,
+            disabled: step === "pending" && t`The update has not reached this node`,
+            run: () => showDialog(t`Update log of ${name}`, <Log node={name} />, true),
           },
         ]}
       />
@@ -148,30 +149,30 @@ function Progress({ update }: { update: Update }) {
 function Available() {
   const [checks, setChecks] = useState(0);
   // Each node asks apt and checks its guests, so this is not repeated after every cluster event.
-  const { data, error } = useQuery(`plan ${checks}`, () => get<Plan>("/cluster/update/plan"), { live: false });
+  const { data, error } = useQuery(`plan/${checks}`, () => get<Plan>("/cluster/update/plan"), { live: false });
   async function refresh() {
     const refreshNode = async (node: string) => reportTask(await send<string>(post(url`/nodes/${node}/apt/update`)));
     await Promise.all(onlineNodes.value.map(refreshNode)).finally(() => setChecks((count) => count + 1));
   }
   return (
     <Table
-      title="Available updates"
+      title={t`Available updates`}
       query={{ data: data?.nodes, error }}
       rowKey={({ name }) => name}
       toolbar={
         <>
-          <Button label="Refresh" icon={RefreshCw} run={refresh} />
-          <Button label="Update cluster" icon={Play} primary disabled={cannotUpdate()} run={() => startUpdate()} />
+          <Button label={t`Refresh`} icon={RefreshCw} run={refresh} />
+          <Button label={t`Update cluster`} icon={Play} primary disabled={cannotUpdate()} run={() => startUpdate()} />
         </>
       }
       columns={[
-        { title: "Node", value: "name", render: ({ name }) => <a href={link("node", name, "updates")}>{name}</a> },
-        { title: "Packages", value: (plan) => changedPackages(plan).length },
-        { title: "Reboot", value: ({ reboot_reasons }) => reboot_reasons.join("; ") || "Not expected", wrap: true },
+        { title: t`Node`, value: "name", render: ({ name }) => <a href={link("node", name, "updates")}>{name}</a> },
+        { title: t`Packages`, value: (plan) => changedPackages(plan).length },
+        { title: t`Reboot`, value: ({ reboot_reasons }) => reboot_reasons.join("; ") || t`Not expected`, wrap: true },
         {
-          title: "Details",
+          title: t`Details`,
           value: ({ blockers, old_qemu_vmids: old }) =>
-            withLabels([...blockers, ...(old.length ? [`VMs with an old QEMU: ${old.join(", ")}`] : [])].join("; ")),
+            withLabels([...blockers, ...(old.length ? [t`VMs with an old QEMU: ${old.join(", ")}`] : [])].join("; ")),
           wrap: true,
         },
       ]}
@@ -188,7 +189,7 @@ export default function ClusterUpdate() {
         <>
           {update && <Progress update={update} />}
           {(!update || isOver(update)) &&
-            (missing ? <Notice tone="neutral">You cannot start an update. {missing}.</Notice> : <Available />)}
+            (missing ? <Notice tone="neutral">{t`You cannot start an update. ${missing}.`}</Notice> : <Available />)}
         </>
       )}
     </Loaded>

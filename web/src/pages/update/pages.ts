@@ -1,4 +1,5 @@
 import { PackageCheck } from "lucide-preact";
+import { t } from "@/lib/i18n";
 import type { Pages } from "@/pages/registry";
 import { can } from "@/state";
 
@@ -6,7 +7,7 @@ export const pages: Pages = {
   datacenter: [
     {
       id: "update",
-      title: "Cluster update",
+      title: t`Cluster update`,
       icon: PackageCheck,
       order: 21,
       visible: () => can("/", "Sys.Audit"),

@@ -1,7 +1,9 @@
 /** The dialog that starts a rolling update of the cluster or of one node. */
+
 import { post, type Result, useApi } from "@/api";
 import { shellCommand } from "@/lib/cli";
-import { plural } from "@/lib/format";
+import { sentences } from "@/lib/format";
+import { msgid, plural, t, verbatim } from "@/lib/i18n";
 import { link, navigate, needs, nodes, noQuorum } from "@/state";
 import { type Field, Loaded, labelled, Notice, openForm, type Values } from "@/ui";
 
@@ -10,20 +12,20 @@ export type NodePlan = Plan["nodes"][number];
 
 const PRIVILEGES = ["Sys.Modify", "Sys.PowerMgmt", "Sys.Console", "VM.Migrate", "VM.PowerMgmt"];
 const ACTIONS: Record<string, string> = {
-  migrate: "Migrated live and back",
-  restart: "Restarted on another node and back",
-  stop: "Shut down during the reboot",
-  wait: "Locked by a task",
+  migrate: t`Migrated live and back`,
+  restart: t`Restarted on another node and back`,
+  stop: t`Shut down during the reboot`,
+  wait: t`Locked by a task`,
 };
 
 export const PERMISSIONS: Field[] = [
-  { name: "restart-containers", label: "Restart containers to move them" },
-  { name: "stop-guests", label: "Shut down guests that cannot move", hint: "They start again after the reboot." },
-  { name: "allow-removals", label: "Allow package removals" },
+  { name: "restart-containers", label: t`Restart containers to move them` },
+  { name: "stop-guests", label: t`Shut down guests that cannot move`, hint: t`They start again after the reboot.` },
+  { name: "allow-removals", label: t`Allow package removals` },
   {
     name: "allow-degraded",
-    label: "Allow a degraded cluster",
-    hint: "Continue with a node offline, without failover capacity, or without quorum during a reboot.",
+    label: t`Allow a degraded cluster`,
+    hint: t`Continue with a node offline, without failover capacity, or without quorum during a reboot.`,
   },
 ].map((field) => ({ ...field, type: "checkbox", wide: true }));
 
@@ -36,7 +38,7 @@ export const permissionFlags = (values: Values) =>
 /** Replace the command-line options in a server message by the labels of their check boxes. */
 export function withLabels(message: string): string {
   return PERMISSIONS.reduce((text, { name, label }) => text.replaceAll(`--${name}`, `“${label}”`), message).replace(
-    " with --node",
+    verbatim(" with --node"),
     "",
   );
 }
@@ -46,8 +48,8 @@ function NodePreview({ plan }: { plan: NodePlan }) {
   const actions = plan.reboot ? Object.keys(ACTIONS).filter((action) => vmids(action).length) : [];
   return (
     <li>
-      <strong>{plan.name}</strong>: {plural(changedPackages(plan).length, "package")},{" "}
-      {plan.reboot ? "then a reboot" : "no reboot expected"}.
+      <strong>{plan.name}</strong>: {plural(changedPackages(plan).length, msgid`# package`, `# packages`)},{" "}
+      {plan.reboot ? t`then a reboot` : t`no reboot expected`}.
       {actions.map((action) => ` ${ACTIONS[action]}: ${vmids(action).join(", ")}.`)}
     </li>
   );
@@ -60,7 +62,7 @@ function Preview({ values }: { values: Values }) {
     <Loaded query={query}>
       {({ nodes: plans }) => (
         <>
-          <ol aria-label="Plan">
+          <ol aria-label={t`Plan`}>
             {plans.map((plan) => (
               <NodePreview key={plan.name} plan={plan} />
             ))}
@@ -87,28 +89,31 @@ export function startUpdate(node?: string) {
   const withNode = (values: Values): Values => (node ? { ...values, nodes: node } : values);
   const selection: Field = {
     name: "nodes",
-    label: "Nodes",
+    label: t`Nodes`,
     type: "multiselect",
     options: nodes.value.map((one) => one.node),
-    hint: "Select none to update all.",
+    hint: t`Select none to update all.`,
   };
   return openForm({
-    title: node ? `Upgrade ${node}` : "Update the cluster",
-    submitLabel: "Start",
-    intro: `${node ? "The" : "One at a time, each"} node installs its updates. If it must reboot, its guests move to other nodes and return afterwards.`,
+    title: node ? t`Upgrade ${node}` : t`Update the cluster`,
+    submitLabel: t`Start`,
+    intro: sentences(
+      node ? t`The node installs its updates.` : t`One at a time, each node installs its updates.`,
+      t`If it must reboot, its guests move to other nodes and return afterwards.`,
+    ),
     fields: [
       ...(node ? [] : [selection]),
       {
         name: "reboot",
-        label: "Reboot",
-        options: labelled({ auto: "If needed", always: "Always", never: "Never" }),
+        label: t`Reboot`,
+        options: labelled({ auto: t`If needed`, always: t`Always`, never: t`Never` }),
         required: true,
       },
       ...PERMISSIONS,
-      { name: "with-local-disks", label: "Copy local disks", type: "checkbox", default: 1, advanced: true },
+      { name: "with-local-disks", label: t`Copy local disks`, type: "checkbox", default: 1, advanced: true },
       {
         name: "timeout",
-        label: "Seconds to wait for a node",
+        label: t`Seconds to wait for a node`,
         type: "number",
         min: 60,
         max: 86400,

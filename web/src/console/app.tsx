@@ -1,9 +1,11 @@
 /** The console document, at `/?console=kvm|lxc|shell&vmid=ID&node=NAME`. The UI embeds it or opens it in a window. */
+
 import { ExternalLink, Keyboard, Maximize } from "lucide-preact";
 import { render } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { errorText, type Guest, get, url, useQuery } from "@/api";
 import { session } from "@/api/credentials";
+import { t } from "@/lib/i18n";
 import { guestPath } from "@/state/cluster";
 import { Button } from "@/ui/Button";
 import "@fontsource-variable/inter/wght.css";
@@ -15,8 +17,8 @@ import { SendKeys } from "./SendKeys";
 import "./console.css";
 
 const query = new URLSearchParams(location.search);
-const CONNECTING = "Connecting…";
-const CONNECTED = "Connected";
+const CONNECTING = t`Connecting…`;
+const CONNECTED = t`Connected`;
 
 async function targetPath(): Promise<string> {
   if (query.get("console") === "shell") return url`/nodes/${query.get("node")}`;
@@ -29,7 +31,7 @@ async function targetPath(): Promise<string> {
 }
 
 async function connect(screen: HTMLElement, listener: Listener): Promise<Connection> {
-  if (!session.value) throw new Error(`Log in at ${location.origin} first.`);
+  if (!session.value) throw new Error(t`Log in at ${location.origin} first.`);
   const isDisplay = query.get("console") === "kvm" && !query.has("xtermjs");
   const [client, path] = await Promise.all([isDisplay ? import("./vnc") : import("./terminal"), targetPath()]);
   return client.connect(screen, path, listener);
@@ -54,7 +56,7 @@ function Console() {
     setStatus(CONNECTING);
     const listener: Listener = {
       onOpen: () => setStatus(CONNECTED),
-      onClose: (reason) => setStatus(reason || "Disconnected"),
+      onClose: (reason) => setStatus(reason || t`Disconnected`),
     };
     connect(screen.current, listener).then(setConnection, (error) => setStatus(errorText(error)));
   }
@@ -79,17 +81,17 @@ function Console() {
         <span role="status" class={status === CONNECTED ? "badge ok" : ""}>
           {status}
         </span>
-        {status !== CONNECTED && status !== CONNECTING && <Button label="Reconnect" primary run={reconnect} />}
+        {status !== CONNECTED && status !== CONNECTING && <Button label={t`Reconnect`} primary run={reconnect} />}
         <span class="grow">
-          <small>Shift+F2 releases the keyboard</small>
+          <small>{t`Shift+F2 releases the keyboard`}</small>
         </span>
-        <Button label="Send keys" icon={Keyboard} run={() => setShowKeys(!showKeys)} />
+        <Button label={t`Send keys`} icon={Keyboard} run={() => setShowKeys(!showKeys)} />
         {document.fullscreenEnabled && (
-          <Button label="Full screen" icon={Maximize} iconOnly run={() => screen.current?.requestFullscreen()} />
+          <Button label={t`Full screen`} icon={Maximize} iconOnly run={() => screen.current?.requestFullscreen()} />
         )}
         {parent !== window && (
           <Button
-            label="Open in a window"
+            label={t`Open in a window`}
             icon={ExternalLink}
             iconOnly
             run={() => open(location.href, "_blank", "width=1024,height=820")}
@@ -102,5 +104,5 @@ function Console() {
   );
 }
 
-document.title = `Console ${query.get("vmid") ?? query.get("node")} · Kvorum`;
+document.title = t`Console ${query.get("vmid") ?? query.get("node")} · Kvorum`;
 render(<Console />, document.body);

@@ -1,0 +1,3 @@
+import { loadLanguage } from "@/lib/i18n";
+
+loadLanguage().then(() => import("./app"));
