@@ -145,6 +145,8 @@ class BalloonState:
     current_mib: int
     # Memory that the guest can give up without swapping.
     usable_mib: int
+    # The bytes that the guest's kernel manages and has free, if it has reported them recently.
+    report: tuple[int, int] | None = None
 
 
 @runtime_checkable

@@ -13,13 +13,15 @@ from typing import Protocol, runtime_checkable
 from kvorum.ids import Vmid
 
 NET = Path("/sys/class/net")
+# QEMU keeps a balloon driver's last report, also after the driver has stopped.
+BALLOON_FRESH_S = 60
 _V1_LINE = re.compile(r"^[0-9]+:[0-9]+ (Read|Write) ([0-9]+)$", re.MULTILINE)
 _V2_FIELD = re.compile(r"\b([rw])bytes=([0-9]+)\b")
 
 
 @dataclass(frozen=True, slots=True)
 class UsageCounters:
-    """A guest's usage counters; None means unavailable. `cpu_s` and later fields are set for containers only."""
+    """A guest's usage counters; None means unavailable. `cpu_s` and the root sizes are set for containers only."""
 
     received_bytes: int | None = None
     sent_bytes: int | None = None
@@ -41,9 +43,20 @@ class CounterSource(Protocol):
     async def traffic(self) -> Mapping[Vmid, UsageCounters]: ...
 
 
-def from_domain_stats(stats: Mapping[str, object]) -> UsageCounters:
-    """Sum the `block` and `net` counters in libvirt's domain statistics."""
+def balloon_report(stats: Mapping[str, object], *, now_s: float) -> tuple[int, int] | None:
+    """Return the bytes that a guest's kernel manages and has free, or None without a recent report."""
+    match [stats.get(f"balloon.{name}") for name in ("available", "unused", "last-update")]:
+        case [int(managed_kib), int(free_kib), int(time_s)] if now_s - time_s < BALLOON_FRESH_S:
+            # The figures come from the guest, and need not be consistent.
+            return managed_kib << 10, min(free_kib, managed_kib) << 10
+    return None
+
+
+def from_domain_stats(stats: Mapping[str, object], *, now_s: float = 0.0) -> UsageCounters:
+    """Sum the `block` and `net` counters in libvirt's domain statistics, and add the balloon driver's memory use."""
+    report = balloon_report(stats, now_s=now_s)
     return UsageCounters(
+        memory_bytes=report[0] - report[1] if report else None,
         received_bytes=_total(stats, "net", "rx.bytes"),
         sent_bytes=_total(stats, "net", "tx.bytes"),
         read_bytes=_total(stats, "block", "rd.bytes"),

@@ -43,7 +43,7 @@ _GUEST = (
     ("cpus", "Number of CPUs assigned to the guest", 5),
     ("cpu_usage_ratio", "Fraction of the guest's CPU capacity in use", 6),
     ("memory_size_bytes", "Memory assigned to the guest", 7),
-    ("memory_used_bytes", "Host memory used by the guest", 8),
+    ("memory_used_bytes", "Host memory used by the guest", 15),
     ("network_receive_bytes_total", "Network bytes received by the guest", 11),
     ("network_transmit_bytes_total", "Network bytes sent by the guest", 12),
     ("disk_read_bytes_total", "Disk bytes read by the guest", 13),

@@ -260,6 +260,7 @@ class Meter:
             uptime_s=int(seen.uptime_s),
             cpu=share,
             memory_host_bytes=self._resident(pid) if pid else traffic.memory_bytes,
+            memory_used_bytes=traffic.memory_bytes,
             received_bytes=traffic.received_bytes,
             sent_bytes=traffic.sent_bytes,
             read_bytes=traffic.read_bytes,

@@ -64,6 +64,8 @@ class GuestLoad:
     uptime_s: int = 0
     cpu: float | None = None
     memory_host_bytes: int | None = None
+    # What a VM's balloon driver reports.
+    memory_used_bytes: int | None = None
     received_bytes: int | None = None
     sent_bytes: int | None = None
     read_bytes: int | None = None
@@ -108,7 +110,7 @@ def guest_record(load: GuestLoad, *, now_s: int) -> str:
         load.cpus,
         load.cpu,
         load.memory_bytes,
-        load.memory_host_bytes,
+        load.memory_host_bytes if load.memory_used_bytes is None else load.memory_used_bytes,
         load.root_bytes,
         load.root_used_bytes,
         load.received_bytes,

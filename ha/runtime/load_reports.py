@@ -28,7 +28,7 @@ NODE_PREFIX = "rrd/pve-node-9.0/"
 GUEST_PREFIX = "rrd/pve-vm-9.0/"
 # Columns of the records, see agent.metrics.rrd_records.
 _NODE_CPUS, _NODE_CPU, _NODE_MEMORY, _NODE_USED = 4, 5, 7, 8
-_GUEST_STATUS, _GUEST_CPUS, _GUEST_CPU, _GUEST_USED = 2, 5, 6, 8
+_GUEST_STATUS, _GUEST_CPUS, _GUEST_CPU, _GUEST_USED = 2, 5, 6, 15
 
 
 @dataclass(frozen=True, slots=True)

@@ -33,11 +33,12 @@ def guests(response: Any, principal: Principal) -> None:
 
 
 def overview(response: Any, principal: Principal) -> None:
-    """Keep all nodes, their load with Sys.Audit, guests with VM.Audit, and storages with Datastore.Audit or AllocateSpace."""
+    """Keep all nodes, and the loads, guests, pools and storages that the caller may audit or allocate space on."""
     may_see = principal.judge("VM.Audit")
     _keep(response.guests, lambda one: may_see(f"/vms/{one.vmid}"))
     may_use = principal.judge("Datastore.Audit", "Datastore.AllocateSpace", is_any_enough=True)
     _keep(response.storages, lambda one: may_use(f"/storage/{one.storage}"))
+    response.pools[:] = [pool for pool in response.pools if principal.may(f"/pool/{pool}", "Pool.Audit")]
     for node in response.nodes:
         if not principal.may(f"/{node.node.name}", "Sys.Audit"):
             node.ClearField("load")

@@ -1,11 +1,13 @@
 """The Balloon protocol for VMs."""
 
 import contextlib
+import time
 from collections.abc import Collection
 
 import libvirt
 
 from agent.hypervisors.capabilities import BalloonState
+from agent.hypervisors.counters import balloon_report
 from kvorum.ids import Vmid
 
 from .connection import Connection
@@ -27,7 +29,8 @@ class KvmBalloon(LiveDomains):
                         # Only a guest driver reports these. Older ones lack `usable`, which includes caches.
                         usable_kib = stats.get("balloon.usable", stats.get("balloon.unused"))
                         if usable_kib is not None:
-                            found[vmid] = BalloonState(stats["balloon.current"] >> 10, usable_kib >> 10)
+                            report = balloon_report(stats, now_s=time.time())
+                            found[vmid] = BalloonState(stats["balloon.current"] >> 10, usable_kib >> 10, report)
             return found
 
         return await self.link.call(query, subject="guests", is_idempotent=True)

@@ -8,7 +8,7 @@ from kvorum.errors import ConfigError
 from . import settings
 from .elements import Element, element
 
-# How often a VM with automatic ballooning reports its memory usage.
+# How often a VM's balloon driver reports its memory usage.
 BALLOON_STATS_S = 5
 # With memory hotplug, this much is built in and the rest consists of DIMMs, whose size doubles after every 32.
 BASE_MIB = 1024

@@ -325,8 +325,7 @@ def _balloon(config: GuestConfig) -> Element:
         return element("memballoon", {"model": "none"})
     reporting = {"freePageReporting": "on"} if pci_layout.is_fixed(config) else {}
     balloon = element("memballoon", {"model": "virtio", **reporting}, *pci_layout.address(config, "balloon0"))
-    if domain_memory.balloon_minimum_mib(config):
-        balloon.append(element("stats", {"period": str(domain_memory.BALLOON_STATS_S)}))
+    balloon.append(element("stats", {"period": str(domain_memory.BALLOON_STATS_S)}))
     return balloon
 
 

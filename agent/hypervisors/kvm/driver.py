@@ -10,6 +10,7 @@ import contextlib
 import json
 import logging
 import os
+import time
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
@@ -645,10 +646,10 @@ def _states(connection: Connection) -> dict[Vmid, Sequence[int]]:
 
 
 def _traffic(connection: Connection) -> dict[Vmid, UsageCounters]:
-    wanted = libvirt.VIR_DOMAIN_STATS_BLOCK | libvirt.VIR_DOMAIN_STATS_INTERFACE
+    wanted = libvirt.VIR_DOMAIN_STATS_BLOCK | libvirt.VIR_DOMAIN_STATS_INTERFACE | libvirt.VIR_DOMAIN_STATS_BALLOON
     flags = libvirt.VIR_CONNECT_GET_ALL_DOMAINS_STATS_ACTIVE | libvirt.VIR_CONNECT_GET_ALL_DOMAINS_STATS_NOWAIT
     answers = [(vmid_of(domain.name()), stats) for domain, stats in connection.getAllDomainStats(wanted, flags)]
-    return {vmid: from_domain_stats(stats) for vmid, stats in answers if vmid is not None}
+    return {vmid: from_domain_stats(stats, now_s=time.time()) for vmid, stats in answers if vmid is not None}
 
 
 def _observed(state: Sequence[int], process: Process | None) -> ObservedState:

@@ -177,6 +177,15 @@ def memory_bytes(layout: CgroupLayout, name: str) -> int | None:
     return max(0, int(total) - int(spare or 0)) if total.isdecimal() else None
 
 
+def swap_bytes(layout: CgroupLayout, name: str) -> int | None:
+    """Return the cgroup's swap usage, or None without swap accounting."""
+    if memory := layout.v1.get("memory"):
+        used = str(_field(memory, name, "memory.stat", "total_swap"))
+    else:
+        used = _read(layout.v2 / name / "memory.swap.current").strip() if layout.v2 is not None else ""
+    return int(used) if used.isdecimal() else None
+
+
 def pressures(layout: CgroupLayout, pid: int, proc: Path = PROC) -> dict[str, str]:
     """Read the available CPU, I/O and memory pressure files of the guest that contains `pid`.
 

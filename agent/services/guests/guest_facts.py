@@ -16,6 +16,8 @@ from agent.guests.inventory import GuestFile, GuestKind
 from agent.guests.search import match, parse_query, search_entry, usable_addresses
 from agent.hypervisors.kvm import guest_agent
 from agent.hypervisors.kvm.screenshot import take_screenshot
+from agent.hypervisors.lxc import cgroups
+from agent.hypervisors.lxc.config import container_cgroup
 from agent.network.sdn import addresses as sdn_addresses
 from agent.services.guest_rpc import GuestRpcService, on_owner
 from agent.services.guest_runtime import GuestRuntime
@@ -101,10 +103,16 @@ class GuestFactsService(GuestRpcService, guest_facts_pb2_grpc.GuestFactsServiceS
     async def GetVmMemory(
         self, request: pb.GetVmMemoryRequest, context: Any, file: GuestFile
     ) -> pb.GetVmMemoryResponse:
+        if file.kind is GuestKind.container:
+            swap = cgroups.swap_bytes(cgroups.read_layout(), container_cgroup(file.vmid))
+            return pb.GetVmMemoryResponse(swap_used_bytes=swap)
         if not (state := (await self._runtime.vms.balloons([file.vmid])).get(file.vmid)):
             return pb.GetVmMemoryResponse()
         used_mib = max(0, state.current_mib - state.usable_mib)
-        return pb.GetVmMemoryResponse(total_bytes=state.current_mib << 20, used_bytes=used_mib << 20)
+        managed, free = state.report or (None, None)
+        return pb.GetVmMemoryResponse(
+            total_bytes=state.current_mib << 20, used_bytes=used_mib << 20, managed_bytes=managed, free_bytes=free
+        )
 
     async def _assigned_addresses(self) -> dict[int, list[str]]:
         """Return the addresses that SDN subnets have given to each guest."""

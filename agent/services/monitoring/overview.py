@@ -52,6 +52,7 @@ class StoreSnapshot:
     storages: Sequence[ListedStorage] = ()
     ha_states: Mapping[str, str] = field(default_factory=dict)
     pools: Mapping[int, str] = field(default_factory=dict)
+    pool_ids: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,8 +90,9 @@ class OverviewService(overview_pb2_grpc.OverviewServiceServicer):
             quorate=view.is_quorate,
             nodes=[node_message(node, loads, stored.ha_states.get(node.name, "")) for node in nodes],
             guests=[guest for guest in guests if guest.node == wanted] if wanted else guests,
+            pools=stored.pool_ids,
             storages=[
-                storage_message(storage, node.name.removeprefix("nodes/"), loads)
+                storage_message(storage, node.name.removeprefix("nodes/"), loads if node.name in online else {})
                 for storage in stored.storages
                 for node in nodes
                 if not node.witness and (not storage.nodes or node.name.removeprefix("nodes/") in storage.nodes)
@@ -115,7 +117,7 @@ class OverviewService(overview_pb2_grpc.OverviewServiceServicer):
                 self._inventory.all(), self._read(STORAGE_CFG), self._ha_states(), self._pools()
             )
             guests = [overview.listed_guest(file) for file in files]
-            self._stored = (mark, StoreSnapshot(guests, overview.read_storages(storages), ha_states, pools))
+            self._stored = (mark, StoreSnapshot(guests, overview.read_storages(storages), ha_states, *pools))
         return self._stored[1]
 
     async def _cached_loads(self) -> Records:
@@ -159,12 +161,13 @@ class OverviewService(overview_pb2_grpc.OverviewServiceServicer):
         states = HaResources(SectionConfig.load(content, RESOURCES_CFG), version=0).states
         return {sid: state for sid, state in states.items() if state == IGNORED}
 
-    async def _pools(self) -> Mapping[int, str]:
+    async def _pools(self) -> tuple[Mapping[int, str], Sequence[str]]:
+        """Return each guest's pool, and the IDs of all pools."""
         try:
             pools = UserConfig.parse(await self._read(USER_CFG)).pools
         except ConfigError:
-            return {}
-        return {vmid: pool.id for pool in pools.values() for vmid in pool.guests}
+            return {}, ()
+        return {vmid: pool.id for pool in pools.values() for vmid in pool.guests}, sorted(pools)
 
     async def _read(self, path: str) -> bytes:
         entry = await self._core.clusterfs.read(path)
@@ -217,7 +220,8 @@ def guest_message(
         disk_bytes=facts.disk_bytes,
         uptime_seconds=int_column(columns, 0),
         cpu=float_column(columns, 6),
-        memory_host_bytes=int_column(columns, 8),
+        memory_used_bytes=int_column(columns, 8),
+        memory_host_bytes=int_column(columns, 15),
         root_bytes=int_column(columns, 9),
         root_used_bytes=int_column(columns, 10),
         received_bytes=int_column(columns, 11),

@@ -4,6 +4,7 @@ from typing import Any
 
 from gateway.call import Call
 from gateway.handlers.guests.guests import find, operation
+from gateway.handlers.guests.live_status import LIVE_FIELDS, live_status
 from gateway.handlers.shared_parameters import NODE_PATH, STATES, TASK
 from gateway.operation import HandlingNode, Operation
 from gateway.rpc_operation import ask_guest, rpc_operation
@@ -14,8 +15,6 @@ from kvorum.ids import node_resource
 from kvorum.v1 import guest_pb2 as pb
 from kvorum.v1 import node_pb2, overview_pb2
 from kvorum.v1.vm_pb2 import HibernateVmRequest
-
-_QMP = {pb.GUEST_STATE_RUNNING: "running", pb.GUEST_STATE_PAUSED: "paused", pb.GUEST_STATE_STOPPED: "stopped"}
 
 
 async def show_current(call: Call, kind: str) -> Value:
@@ -31,7 +30,7 @@ async def show_current(call: Call, kind: str) -> Value:
         "cpus": load.cpus,
         "cpu": load.cpu if is_running else 0.0,
         "maxmem": guest.memory_bytes,
-        "mem": load.memory_host_bytes if is_running else 0,
+        "mem": load.memory_used_bytes if is_running else 0,
         "maxdisk": load.root_bytes or load.disk_bytes,
         "disk": load.root_used_bytes if is_running else 0,
         "uptime": guest.uptime_seconds if is_running else 0,
@@ -50,12 +49,12 @@ async def show_current(call: Call, kind: str) -> Value:
     if guest.config.get("template") == "1":
         row["template"] = 1
     if kind == "lxc":
-        return row | {"type": "lxc", "swap": 0, "maxswap": 0}
-    if _has_agent(guest):
+        row["type"] = "lxc"
+    else:
+        row["memhost"] = load.memory_host_bytes if is_running else 0
+    if kind == "qemu" and _has_agent(guest):
         row["agent"] = 1
-    if guest.pid:
-        row["pid"] = guest.pid
-    return row | {"qmpstatus": guest.pause_reason or _QMP.get(guest.state, "unknown")}
+    return row | await live_status(call, guest)
 
 
 def _has_agent(guest: pb.Guest) -> bool:
@@ -125,11 +124,9 @@ _CURRENT = record(
         "tags": text(optional=True),
         "template": flag(optional=True),
         "type": text(optional=True),
-        "swap": integer(optional=True),
-        "maxswap": integer(optional=True),
-        "pid": integer(optional=True),
+        "memhost": integer("Host memory that a VM's process uses", optional=True),
         "agent": flag("The guest agent is enabled", optional=True),
-        "qmpstatus": text(optional=True),
+        **LIVE_FIELDS,
     }
 )
 # Accepted for Proxmox VE compatibility and ignored, except `timeout` on shutdown and reboot.

@@ -1,6 +1,6 @@
 """Inventory routes: `/cluster/resources`, `/cluster/status`, `/nodes`, and a node's guests and storages.
 
-The resource lists all come from one agent RPC, so frequent polling is cheap.
+The default resource list comes from one agent RPC, so frequent polling is cheap.
 """
 
 import asyncio
@@ -8,12 +8,15 @@ import time
 
 from gateway.call import Call
 from gateway.errors import ApiError
+from gateway.handlers.guests.live_status import LIVE_FIELDS, live_status
+from gateway.handlers.networking.sdn import zone_resources
+from gateway.handlers.nodes.certificates import served_fingerprint
 from gateway.handlers.nodes.node_info import STATUS_FACTS, status_facts
 from gateway.handlers.nodes.setup import setup_host
+from gateway.handlers.nodes.version import MANAGER
 from gateway.handlers.shared_parameters import NODE_PATH, STATES, TYPES, name_of
 from gateway.operation import HandlingNode, Operation
 from gateway.schema import Schema, Value, flag, integer, many, number, record, text
-from kvorum import __version__
 from kvorum.errors import KvorumError
 from kvorum.v1 import cluster_pb2, guest_pb2, metrics_pb2
 from kvorum.v1 import overview_pb2 as pb
@@ -35,6 +38,33 @@ async def resources(call: Call) -> Value:
         rows += [_node_resource(node) for node in found.nodes]
     if wanted in ("", "storage"):
         rows += [_storage_resource(storage) for storage in found.storages]
+    if wanted == "":
+        rows += _pool_resources(found)
+    # Only on request, because every node is asked.
+    if wanted == "network":
+        rows += await zone_resources(call, [name_of(one.node.name) for one in found.nodes])
+    return rows
+
+
+def _pool_resources(found: pb.ListResourcesResponse) -> list[Row]:
+    """Return a row for each pool, with the totals of its running guests that the caller may audit."""
+    running: dict[str, list[pb.GuestOverview]] = {pool: [] for pool in found.pools}
+    for guest in found.guests:
+        if guest.pool in running and guest.uptime_seconds:
+            running[guest.pool].append(guest)
+    rows = []
+    for pool, members in running.items():
+        # Clients of released versions expect `node` and `status` in every row.
+        row: Row = {"id": f"/pool/{pool}", "type": "pool", "pool": pool, "node": "", "status": ""}
+        if cpus := sum(guest.cpus for guest in members):
+            row |= {
+                "uptime": max(guest.uptime_seconds for guest in members),
+                "mem": sum(guest.memory_used_bytes for guest in members),
+                "maxmem": sum(guest.memory_bytes for guest in members),
+                "cpu": sum(guest.cpu * guest.cpus for guest in members) / cpus,
+                "maxcpu": cpus,
+            }
+        rows.append(row)
     return rows
 
 
@@ -77,10 +107,12 @@ async def cluster_status(call: Call) -> Value:
 
 async def nodes(call: Call) -> Value:
     rows: list[Value] = []
-    for one in (await _ask(call)).nodes:
+    found = (await _ask(call)).nodes
+    fingerprints = await asyncio.gather(*(served_fingerprint(call, one.node) for one in found))
+    for one, fingerprint in zip(found, fingerprints, strict=True):
         row = _node_resource(one)
         row.pop("hastate", None)
-        rows.append(row | {"ssl_fingerprint": ""})
+        rows.append(row | {"ssl_fingerprint": fingerprint})
     return rows
 
 
@@ -111,14 +143,20 @@ async def node_status(call: Call) -> Value:
         "swap": _space(load.swap_bytes, load.swap_used_bytes),
         "rootfs": _space(load.root_bytes, load.root_used_bytes)
         | {"avail": max(0, load.root_bytes - load.root_used_bytes)},
-        "pveversion": f"kvorum/{__version__}",
+        "pveversion": MANAGER,
     }
 
 
 async def guests(call: Call, kind: str) -> Value:
     found = await _ask(call, node=call.text("node"))
     _require_node(call, found)
-    return [_listed_guest(guest) for guest in found.guests if TYPES[guest.kind] == kind]
+    rows = {guest.vmid: _listed_guest(guest) for guest in found.guests if TYPES[guest.kind] == kind}
+    if call.flag("full"):
+        request = guest_pb2.ListGuestsRequest(node=found.nodes[0].node.name, kind=guest_pb2.GUEST_KIND_VM)
+        live = [guest for guest in (await call.agent.ask(request)).guests if guest.vmid in rows]
+        for guest, fields in zip(live, await asyncio.gather(*(live_status(call, one) for one in live)), strict=True):
+            rows[guest.vmid] |= fields | {"status": STATES[guest.state]}
+    return list(rows.values())
 
 
 async def vms(call: Call) -> Value:
@@ -225,6 +263,8 @@ def _listed_guest(guest: pb.GuestOverview) -> Row:
         del row["template"]
     if guest.kind == guest_pb2.GUEST_KIND_CONTAINER:
         row["type"] = "lxc"
+    else:
+        row["memhost"] = guest.memory_host_bytes
     return row
 
 
@@ -236,7 +276,7 @@ def _common(guest: pb.GuestOverview) -> Row:
         "status": STATES[guest.state],
         "template": int(guest.template),
         "cpu": guest.cpu,
-        "mem": guest.memory_host_bytes,
+        "mem": guest.memory_used_bytes,
         "maxmem": guest.memory_bytes,
         "disk": guest.root_used_bytes,
         "maxdisk": guest.root_bytes or guest.disk_bytes,
@@ -314,6 +354,7 @@ _LISTED_GUEST = record(
         "tags": _OPTIONAL_TEXT,
         "lock": _OPTIONAL_TEXT,
         "type": _OPTIONAL_TEXT,
+        **LIVE_FIELDS,
     }
 )
 _LISTED_STORAGE: dict[str, Schema] = {
@@ -335,7 +376,7 @@ OPERATIONS = (
     Operation(
         method="GET",
         path="/cluster/resources",
-        summary="List guests, nodes and storages with their usage",
+        summary="List guests, nodes, storages and pools with their usage",
         handler=resources,
         rpc="OverviewService/ListResources",
         parameters={"type": text(optional=True, choices=("vm", "storage", "node", "sdn", "network"))},
@@ -344,7 +385,7 @@ OPERATIONS = (
                 {
                     **_COUNTS,
                     "id": text(),
-                    "type": text(choices=("qemu", "lxc", "node", "storage")),
+                    "type": text(choices=("qemu", "lxc", "node", "storage", "pool", "network")),
                     "status": text(),
                     "node": text(),
                     "vmid": integer(optional=True),
@@ -361,6 +402,8 @@ OPERATIONS = (
                     "storage": _OPTIONAL_TEXT,
                     "avail": integer("Bytes that a storage can still take", optional=True),
                     "plugintype": _OPTIONAL_TEXT,
+                    "network": _OPTIONAL_TEXT,
+                    "network-type": _OPTIONAL_TEXT,
                     "content": _OPTIONAL_TEXT,
                     "shared": flag(optional=True),
                 }

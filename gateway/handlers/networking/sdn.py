@@ -1,6 +1,7 @@
 """`/cluster/sdn` and `/nodes/{node}/sdn`: zones, vnets, subnets and addresses."""
 
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -11,7 +12,7 @@ from gateway.rpc_operation import rpc_operation
 from gateway.schema import NULL, Schema, Value, flag, integer, many, record, text, words
 from gateway.setting_maps import changes, typed
 from kvorum.config.sdn import Name, dhcp_ranges
-from kvorum.errors import NotFound
+from kvorum.errors import NotFound, PermissionDenied
 from kvorum.ids import node_resource
 from kvorum.v1 import sdn_pb2 as pb
 
@@ -162,6 +163,22 @@ async def _vnet_status(call: Call) -> list[Any]:
         for one in response.vnets
     ]
     return [row for row in rows if call.text("zone") in ("", row["zone"])]
+
+
+async def zone_resources(call: Call, nodes: list[str]) -> list[Value]:
+    """Return the rows of `/cluster/resources` for each node's own bridges, and for its zones that have vnets."""
+    zones: dict[tuple[str, str], str] = {}
+    with suppress(PermissionDenied):
+        await call.require("/sdn/zones/localnetwork", "SDN.Audit")
+        zones = {(node, "localnetwork"): "ok" for node in nodes}
+    # Sorted so that an error comes last, and wins.
+    for row in sorted(await _vnet_status(call), key=lambda row: row["statusmsg"]):
+        zones[row["node"], row["zone"]] = "error" if row["statusmsg"] else "ok"
+    return [
+        {"id": f"network/{node}/zone/{zone}", "type": "network", "network-type": "zone", "network": zone}
+        | {"node": node, "status": status}
+        for (node, zone), status in sorted(zones.items())
+    ]
 
 
 async def _zone_status(call: Call) -> Value:

@@ -1,9 +1,13 @@
 """`/nodes/{node}/certificates`: list the gateway's certificates, and install or remove a custom one."""
 
+from contextlib import suppress
+
 from gateway.call import Call
 from gateway.rpc_operation import rpc_operation
 from gateway.schema import Value, flag, integer, many, record, text
+from kvorum.errors import KvorumError
 from kvorum.v1 import certificate_pb2 as pb
+from kvorum.v1 import cluster_pb2
 
 # Proxmox VE clients identify certificates by these file names.
 FILES = {
@@ -14,10 +18,12 @@ FILES = {
 PEM_MAX = 262_144
 
 
-async def served_fingerprint(call: Call, node_name: str) -> Value:
-    """Return the fingerprint of the certificate that a node (`nodes/NAME`) serves on port 8006."""
-    request = pb.ListCertificatesRequest(node=node_name)
-    answer = await call.agent.ask(request, timeout_s=2)
+async def served_fingerprint(call: Call, node: cluster_pb2.Node) -> Value:
+    """Return the fingerprint of the certificate that a node serves on port 8006, or "" if it does not respond."""
+    answer = pb.ListCertificatesResponse()
+    if node.state == cluster_pb2.NODE_STATE_ONLINE:
+        with suppress(KvorumError):
+            answer = await call.agent.ask(pb.ListCertificatesRequest(node=node.name), timeout_s=2)
     found = {one.kind: one for one in answer.certificates}
     served = found.get(pb.CERTIFICATE_KIND_OWN) or found.get(pb.CERTIFICATE_KIND_CLUSTER)
     return _row(served)["fingerprint"] if served else ""

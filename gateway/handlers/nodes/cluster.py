@@ -2,7 +2,6 @@
 
 import asyncio
 import hashlib
-from contextlib import suppress
 
 from gateway.call import Call
 from gateway.errors import ApiError, invalid_parameters
@@ -11,7 +10,7 @@ from gateway.handlers.nodes.version import version
 from gateway.handlers.shared_parameters import NODE, NODE_PATH, name_of
 from gateway.operation import Operation
 from gateway.schema import Value, integer, many, record, text
-from kvorum.errors import AlreadyExists, KvorumError, NotFound
+from kvorum.errors import AlreadyExists, NotFound
 from kvorum.v1 import cluster_pb2, guest_pb2, status_pb2
 
 
@@ -68,7 +67,7 @@ async def join_info(call: Call) -> Value:
     preferred = call.text("node") or next((name for name, node in nodes.items() if node.local), "")
     if call.has("node") and preferred not in nodes:
         raise NotFound(f"unknown node '{preferred}': it does not exist")
-    fingerprints = await asyncio.gather(*(_fingerprint(call, node) for node in nodes.values()))
+    fingerprints = await asyncio.gather(*(certificates.served_fingerprint(call, node) for node in nodes.values()))
     rows = [
         {"name": name, "nodeid": node.number, "quorum_votes": int(node.voter), "pve_addr": node.address}
         | {"ring0_addr": node.address, **{f"ring{link.number}_addr": link.address for link in node.links}}
@@ -82,12 +81,21 @@ async def join_info(call: Call) -> Value:
     }
 
 
-async def _fingerprint(call: Call, node: cluster_pb2.Node) -> Value:
-    """Return the fingerprint of a node's HTTPS certificate, or an empty string if the node does not respond."""
-    if node.state == cluster_pb2.NODE_STATE_ONLINE:
-        with suppress(KvorumError):
-            return await certificates.served_fingerprint(call, node.name)
-    return ""
+async def _require_online(call: Call) -> None:
+    """Raise ApiError unless the node in the path is an online member. Monitors use any route of a node as a probe."""
+    status = await call.agent.ask(cluster_pb2.GetClusterStatusRequest())
+    states = {name_of(node.name): node.state for node in status.nodes}
+    name = call.text("node")
+    # A host that is in no cluster yet has no members.
+    if states and name not in states:
+        raise ApiError(500, f"no such cluster node '{name}': it does not exist")
+    if states and states[name] != cluster_pb2.NODE_STATE_ONLINE:
+        raise ApiError(595, f"node {name} is offline")
+
+
+async def node_version(call: Call) -> Value:
+    await _require_online(call)
+    return await version(call)
 
 
 async def qdevice_status(_call: Call) -> Value:
@@ -95,7 +103,8 @@ async def qdevice_status(_call: Call) -> Value:
     return {}
 
 
-async def subscription(_call: Call) -> Value:
+async def subscription(call: Call) -> Value:
+    await _require_online(call)
     return {"status": "notfound", "message": "Kvorum has no subscriptions"}
 
 
@@ -167,7 +176,7 @@ OPERATIONS = (
         method="GET",
         path="/nodes/{node}/version",
         summary="Get a node's API version",
-        handler=version,
+        handler=node_version,
         parameters=NODE_PATH,
         result=record({"release": text(), "version": text(), "repoid": text()}),
         is_local=True,

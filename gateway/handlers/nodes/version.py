@@ -6,6 +6,8 @@ from gateway.schema import Value, record, text
 from kvorum import __version__
 
 RELEASE = "9.2"
+# Clients read the release after the first slash.
+MANAGER = f"pve-manager/{RELEASE}.0/kvorum-{__version__}"
 
 
 async def version(_call: Call) -> Value:

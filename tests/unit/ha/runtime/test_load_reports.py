@@ -34,7 +34,7 @@ def guest(status: str, **more: Any) -> bytes:
 
 
 def test_guest_records_round_trip() -> None:
-    runs = guest("running", cpu=0.5, memory_host_bytes=GIB)
+    runs = guest("running", cpu=0.5, memory_host_bytes=GIB, memory_used_bytes=5)
     records = [
         ("n1", "100", runs),
         ("n1", "101", guest("stopped")),

@@ -31,6 +31,13 @@ def test_a_domains_statistics_are_summed_over_its_devices() -> None:
     assert counters.from_domain_stats({}) == counters.UNKNOWN
 
 
+def test_only_a_recent_balloon_report_counts() -> None:
+    stats = {"balloon.available": 500, "balloon.unused": 400, "balloon.last-update": 1000}
+    assert counters.from_domain_stats(stats, now_s=1005).memory_bytes == 100 << 10
+    assert counters.from_domain_stats(stats, now_s=2000).memory_bytes is None
+    assert counters.from_domain_stats(stats | {"balloon.unused": 900}, now_s=1005).memory_bytes == 0
+
+
 def test_cgroups_of_both_versions_are_read(tmp_path: Path) -> None:
     v2 = "8:0 rbytes=100 wbytes=20 rios=1 wios=1 dbytes=7 dios=0\n253:1 rbytes=1 wbytes=2 rios=1 wios=1\n"
     v1 = "8:0 Read 100\n8:0 Write 20\n8:0 Sync 9\n8:0 Total 120\n8:16 Read 1\n8:16 Write 2\nTotal 123\n"

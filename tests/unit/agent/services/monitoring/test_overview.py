@@ -75,12 +75,13 @@ def test_guest_state_comes_from_node_or_is_unknown() -> None:
     guest = ListedGuest(Vmid(100), GuestKind.vm, NodeName("n1"), summarize_config(VM, GuestKind.vm))
     reported = GuestLoad(
         name="web", status="running", is_template=False, cpus=4, memory_bytes=1, uptime_s=9, cpu=0.5,
-        memory_host_bytes=77, received_bytes=1, sent_bytes=2, read_bytes=3, written_bytes=4,
+        memory_host_bytes=77, memory_used_bytes=33, received_bytes=1, sent_bytes=2, read_bytes=3, written_bytes=4,
     )  # fmt: skip
     loads = {"rrd/pve-vm-9.0/100": split_record(rrd_records.guest_record(reported, now_s=1).encode())}
     message = guest_message(guest, loads, {"n1"}, {"vm:100": "started"}, {100: "shop"})
     assert (message.state, message.uptime_seconds, message.cpu) == (guest_pb2.GUEST_STATE_RUNNING, 9, 0.5)
     assert (message.memory_host_bytes, message.ha_state, message.pool) == (77, "started", "shop")
+    assert message.memory_used_bytes == 33
     assert (message.received_bytes, message.sent_bytes, message.read_bytes, message.written_bytes) == (1, 2, 3, 4)
     assert guest_message(guest, loads, set(), {}, {}).state == guest_pb2.GUEST_STATE_UNKNOWN
     assert guest_message(guest, {}, {"n1"}, {}, {}).state == guest_pb2.GUEST_STATE_UNKNOWN
