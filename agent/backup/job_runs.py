@@ -108,8 +108,11 @@ class JobRunner:
     def _report(self, due: DueRun, handle: TaskHandle, vmids: list[Vmid]) -> Report:
         handle.log(f"backup job {due.job}")
         storage = "" if isinstance(due.options, Problem) else due.options.get("storage", "")
+        mailto = "" if isinstance(due.options, Problem) else due.options.mailto()
         context = self._context
-        return Report(context.host, context.notify, handle.upid, [*vmids], due.job, due.time_s, storage=storage)
+        return Report(
+            context.host, context.notify, handle.upid, [*vmids], due.job, due.time_s, storage=storage, mailto=mailto
+        )
 
     def _skip(self, due: DueRun, vmids: list[Vmid], reason: str) -> None:
         async def work(handle: TaskHandle) -> None:

@@ -1,18 +1,25 @@
 """The outcome of a backup task: its stored results and its notification."""
 
+import logging
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 
 from agent.guests.context import OperationContext
+from agent.notifications.config import Entry
 from agent.notifications.matching import Notification
+from agent.notifications.transports import Sender, send
 from agent.store.edit import load
 from agent.tasks import UndoStep
 from clusterfs import cluster_time
+from kvorum.config.backup import split_list
+from kvorum.errors import KvorumError
 from kvorum.ids import Vmid, Volid
 
 from . import results
 from .results import GUESTS, JOBS, Run, Status, path_of
+
+log = logging.getLogger(__name__)
 
 REPORT_INTERRUPTED = "backup-report-interrupted"
 Notify = Callable[[Notification], Awaitable[None]]
@@ -33,12 +40,18 @@ class Report:
     written: list[Volid] = field(default_factory=list)
     # Empty if it is not known.
     storage: str = ""
+    # Recipients of the option `mailto`, separated by commas.
+    mailto: str = ""
+    # Why they did not get the notification.
+    mail_error: str = ""
 
     def recovery_step(self) -> UndoStep:
         """Return the step that reports the task if the agent stops before it has finished."""
         vmids = ",".join(map(str, self.pending))
         arguments = {"task": self.upid, "job": self.job, "time": str(self.time_s), "vmids": vmids}
-        return UndoStep(kind=REPORT_INTERRUPTED, arguments={**arguments, "storage": self.storage})
+        return UndoStep(
+            kind=REPORT_INTERRUPTED, arguments={**arguments, "storage": self.storage, "mailto": self.mailto}
+        )
 
     async def record_guest(self, vmid: Vmid, status: Status, message: str = "") -> None:
         run = Run(cluster_time.now(), status, message, self.upid, self.job, self.storage)
@@ -54,12 +67,21 @@ class Report:
         status = failure if self.errors else Status.warning if self.warnings else Status.ok
         # Notifications also work without quorum, so they come first.
         if notify_success or status is not Status.ok:
-            await self.notify(self._notification(status))
+            await self.notify(notification := self._notification(status))
+            await self._mail(notification)
         if self.job:
             run = Run(self.time_s, status, "; ".join([*self.errors, *self.warnings]), self.upid, storage=self.storage)
             await results.record(self.host, path_of(JOBS, self.job), run)
         for vmid in [*self.pending]:
             await self.record_guest(vmid, failure, cause)
+
+    async def _mail(self, notification: Notification) -> None:
+        if recipients := split_list(self.mailto):
+            try:
+                await send(Entry("sendmail", "mailto", {"mailto": recipients}), notification, Sender(self.host.node()))
+            except (KvorumError, TimeoutError) as error:
+                self.mail_error = f"cannot send mail to {', '.join(recipients)}: {str(error) or 'timed out'}"
+                log.warning("%s", self.mail_error)
 
     def _notification(self, status: Status) -> Notification:
         node = self.host.node()
@@ -81,6 +103,7 @@ class Report:
 async def report_interrupted(context: OperationContext, notify: Notify, arguments: Mapping[str, str]) -> None:
     report = Report(context, notify, arguments["task"], [], arguments["job"], float(arguments["time"]))
     report.storage = arguments.get("storage", "")
+    report.mailto = arguments.get("mailto", "")
     report.errors.append("the agent stopped during the backup")
     for vmid in map(int, filter(None, arguments["vmids"].split(","))):
         if results.decode((await load(context.store, path_of(GUESTS, vmid)))[0]).success_time_s < int(report.time_s):

@@ -77,6 +77,7 @@ class BackupRun:
         """Back up the guests. One failure does not stop the others, but fails the task."""
         report = self.report
         report.storage = self.options["storage"]
+        report.mailto = self.options.mailto()
         self.handle.leave(report.recovery_step())
         for warning in (*self.defaults.warnings, *self.options.warnings().values()):
             self.handle.warn(warning)
@@ -87,6 +88,8 @@ class BackupRun:
             raise
         finally:
             await uninterrupted(lambda: report.finish(notify_success=self.options["mailnotification"] == "always"))
+            if report.mail_error:
+                self.handle.warn(report.mail_error)
         if report.errors:
             self.handle.log("INFO: Backup job finished with errors")
             raise TaskFailed("; ".join(report.errors))

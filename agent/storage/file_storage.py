@@ -88,18 +88,21 @@ class FileStorage(FileContent, Annotations):
     def path(self, name: str) -> Path:
         return self._root / self.parse(name).path
 
+    def directory(self, content: Content) -> Path:
+        return self._root / DIRECTORIES[content]
+
     async def free(self, name: str) -> None:
-        volume = parse_name(name)
+        volume = self.parse(name)
         if volume.format.startswith("ova+"):
             raise Unsupported(f"{self.volid(name)} is part of an archive", remedy="delete the whole archive")
         await self._in_time("free", lambda: self._free(volume), timeout_s=FREE_TIMEOUT_S)
 
     async def describe(self, name: str) -> VolumeInfo:
-        volume = parse_name(name)
+        volume = self.parse(name)
         return await self._in_time("stat", lambda: self._measure(volume))
 
     async def annotate(self, name: str, *, notes: str | None, is_protected: bool | None) -> None:
-        volume = parse_name(name)
+        volume = self.parse(name)
         if volume.content is not Content.backup:
             raise Unsupported(f"{self.volid(name)} is not a backup", remedy="only backups have notes and protection")
         await self._in_time("annotate", lambda: self._annotate(volume, notes, is_protected))
@@ -260,7 +263,7 @@ class FileStorage(FileContent, Annotations):
         )
 
     def _list(self, content: Content) -> Sequence[VolumeInfo]:
-        base = self._root / DIRECTORIES[content]
+        base = self.directory(content)
         found = []
         for path in sorted(base.glob("*/*" if content in GUEST_CONTENT else "*")):
             relative = path.relative_to(base).as_posix()

@@ -2,7 +2,9 @@
 
 import os
 import re
+import shutil
 import sys
+import tempfile
 import time
 from collections.abc import Iterator, Mapping
 from pathlib import Path
@@ -13,12 +15,15 @@ import rich_click as click
 from gateway.errors import ApiError
 from gateway.shell.inputs import with_unit
 from gateway.shell.verb import Parameters, Verb
+from kvorum.backup_names import parse_backup_name
 from kvorum.cli.guests.common import print_notices
 from kvorum.cli.guests.monitor import read_commands
+from kvorum.config.backup import BACKUP_OPTIONS, split_list
 from kvorum.config.guest import CONTAINER_VOLUME_KEY, UNUSED_KEY, VM_DISK_KEY
 from kvorum.config.options.storage import DIRECTORIES, STORAGE_SCHEMAS, Content
 from kvorum.config.sizes import parse_size, render_size
 from kvorum.errors import AlreadyExists, InvalidInput, NotFound, Refused, TaskFailed
+from kvorum.node import AGENT_SOCKET
 
 if TYPE_CHECKING:
     from gateway.shell.api import Api
@@ -213,4 +218,26 @@ def with_umask(given: Parameters) -> Parameters:
 def back_up(api: "Api", verb: Verb, given: Parameters) -> None:
     if given.get("quiet"):
         api.log_to = ""
-    api.call(verb.route, given)
+    if given.pop("stdout", False):
+        _back_up_to_stdout(api, verb, given)
+    else:
+        api.call(verb.route, given)
+
+
+def _back_up_to_stdout(api: "Api", verb: Verb, given: Parameters) -> None:
+    """Back up one guest to a scratch directory, and copy the archive to standard output if that has succeeded."""
+    if len(split_list(given.get("vmid", ""))) != 1 or given.get("cluster-config"):
+        raise InvalidInput("--stdout takes exactly one guest, and nothing else")
+    if given.get("storage") or given.get("dumpdir"):
+        raise InvalidInput("--stdout excludes --storage and --dumpdir")
+    if api.session.endpoint().target != f"unix:{AGENT_SOCKET}" or given.get("node", api.node) != api.node:
+        raise Refused("--stdout works only on the guest's node", remedy="run vzdump there")
+    api.log_to = api.log_to and "stderr"
+    parent = given.get("tmpdir") or BACKUP_OPTIONS["tmpdir"].default
+    with tempfile.TemporaryDirectory(prefix="vzdump-stdout-", dir=parent) as directory:
+        api.call(verb.route, given | {"dumpdir": directory})
+        archives = [path for path in Path(directory).iterdir() if parse_backup_name(str(path))]
+        if not archives:
+            raise NotFound(f"guest {given['vmid']} is not on this node", remedy="run vzdump on its node")
+        with archives[0].open("rb") as archive:
+            shutil.copyfileobj(archive, sys.stdout.buffer)

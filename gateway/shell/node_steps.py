@@ -80,5 +80,11 @@ def firewall_status(api: "Api", verb: Verb, given: Parameters) -> str:
     status = api.call(verb.route, given)
     for problem in status["problems"] if status["datacenter"] else ():
         click.echo(f"warning: {problem}", err=True)
+    if status["failed"] and not status["datacenter"]:
+        click.echo(f"warning: {status['problems'][0]}", err=True)
+    # Monitors look for "enabled/running", which must mean that this node filters as configured.
+    is_applied = not status["failed"] and (status["active"] or not status["datacenter"])
     pending = " (pending changes)" if status["unconfirmed"] else ""
-    return f"Status: {'enabled' if status['datacenter'] else 'disabled'}/running{pending}"
+    return (
+        f"Status: {'enabled' if status['datacenter'] else 'disabled'}/{'running' if is_applied else 'stopped'}{pending}"
+    )

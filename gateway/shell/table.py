@@ -136,7 +136,9 @@ _PCT: Verbs = {
                    {**_VMID, "path": text(), "destination": text()}),
     "mount": Native("ct mount", "vmid", "Lock a stopped container, and mount its volumes", _VMID),
     "unmount": Native("ct unmount", "vmid", "Unmount a container's volumes, and unlock it", _VMID),
-    **missing("run it in the container with 'pct exec'", "df", "fstrim"),
+    "fstrim": Native("ct trim", "vmid", "Discard the unused blocks of a container's volumes",
+                     {**_VMID, "ignore-mountpoints": flag("Trim only the root file system", optional=True)}),
+    "df": Missing("run it in the container with 'pct exec'"),
     **missing("stop the container, and run e2fsck on the path from 'pvesm path VOLUME'", "fsck"),
     **missing("use 'pct exec VMID -- grep Cpus_allowed_list /proc/1/status'", "cpusets"),
 }
@@ -308,7 +310,8 @@ PROGRAMS = {
     "pvesr": Program(_PVESR),
     "pve-firewall": Program(_PVE_FIREWALL),
     "vzdump": Program({"": Verb(f"POST {_NODE}/vzdump", "vmid...", run=guest_steps.back_up,
-                                options={"node": text("Node whose guests to back up", optional=True)})}),
+                                options={"node": text("Node whose guests to back up", optional=True),
+                                         "stdout": flag("Write the archive to standard output", optional=True)})}),
     "pveversion": Program({"": Verb("GET /version", "", layouts.lines, run=steps.versions, options=_VERBOSE)}),
 }
 # fmt: on

@@ -162,6 +162,11 @@ class GuestApi:
         """Unmount a container's volumes and remove its lock. Return the task's UPID."""
         return str(self._call(self._stub.UnmountContainer, pb.UnmountContainerRequest(name=guest_resource(vmid))).task)
 
+    def trim(self, vmid: int, *, root_only: bool = False) -> str:
+        """Discard the unused blocks of a container's volumes. Return the task's UPID."""
+        request = pb.TrimContainerRequest(name=guest_resource(vmid), root_only=root_only)
+        return str(self._call(self._stub.TrimContainer, request).task)
+
     def update(
         self,
         vmid: int,

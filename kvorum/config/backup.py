@@ -95,16 +95,17 @@ BACKUP_OPTIONS: Mapping[str, Option] = by_key((
     _option("quiet", "boolean", "Do not print the log in the CLI.", advanced=True),
     _option("mailnotification", "string", "When to notify.", label="Notify", default="always", choices=("always", "failure"),
             advanced=True),
-    _option("notification-mode", "string", "legacy-sendmail is not applied.", advanced=True,
+    _option("notification-mode", "string", "notification-system ignores 'mailto'. Matchers apply in every mode.", advanced=True,
             choices=("auto", "legacy-sendmail", "notification-system")),
-    _option("mailto", "string", "Mail recipients.", support=IGNORED, reason="add a notification target instead"),
+    _option("mailto", "string", "Addresses or local users that also get the notification, through sendmail.", advanced=True),
     *(_option(f"notification-{name}", "string", "Notification setting of Proxmox VE 8.", support=IGNORED,
               reason="add a notification matcher instead") for name in ("policy", "target")),
     _option("fleecing", "string", "Storage for overwritten blocks.", support=IGNORED,
             reason="overwritten blocks always go to 'tmpdir'"),
     Option("performance", "string", "Number of workers.", support=IGNORED, reason="disks are read sequentially"),
     _option("pbs-change-detection-mode", "string", "How changed files are found.", support=IGNORED, reason="all files are read"),
-    _option("dumpdir", "string", "Target directory.", support=REFUSED, reason="add a storage and set 'storage'"),
+    _option("dumpdir", "string", "Directory of the node to use instead of a storage.", support=REFUSED,
+            reason="only vzdump and its REST operation take it; a job needs a storage"),
     _option("maxfiles", "string", "Backups to keep.", support=REFUSED, reason="use 'prune-backups'"),
     _option("stop", "boolean", "Cancel the node's running backup.", default="0", support=REFUSED, reason="cancel its task"),
 ))
@@ -176,10 +177,12 @@ class BackupOptions(dict[str, str]):
             return sorted(set(vmids) - set(self.guests("exclude")))
         return sorted(set(vmids) & {*self.guests(), *pool_members})
 
+    def mailto(self) -> str:
+        """Return the recipients of `mailto`, unless the notification mode excludes them."""
+        return "" if self["notification-mode"] == "notification-system" else self["mailto"]
+
     def warnings(self) -> dict[str, str]:
         reasons = {key: reason for key, reason in NOT_APPLIED.items() if self[key] not in ("", "0", "enabled=0")}
-        if self["notification-mode"] == "legacy-sendmail":
-            reasons["notification-mode"] = NOT_APPLIED["mailto"]
         return {key: f"'{key}' is not applied: {reason}" for key, reason in reasons.items()}
 
 

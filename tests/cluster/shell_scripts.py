@@ -119,6 +119,7 @@ has "$(pct mount 320 2>&1)" 'mp0 leads to .*, where another volume is mounted'
 is "$(grep -c /lxc/320/ /proc/mounts)$(losetup -a | grep vm-320-)" 0
 pct set 320 --delete mp1 --mp0 "$(pct config 320 | sed -n 's/^mp0: //p' | sed s,mp=/top,mp=/data,)"
 pct start 320
+has "$(pct fstrim 320)" '^mp1: skipped'
 is "$(pct exec 320 cat /data/file)" one
 fails 255 pct mount 320
 """
@@ -151,6 +152,14 @@ has "$(pvesm extractconfig "$archive")" '^name: vm$'
 has "$(pvesm prune-backups local --keep-last 1 --dry-run)" 'qemu/300 +keep$'
 (cd /var/lib/vz/dump; qmrestore "${archive#*/}" 301 --unique)
 fails 255 vzdump 999 --storage local
+mkdir dumps
+vzdump 300 --dumpdir "$PWD/dumps"
+vzdump 300 --dumpdir "$PWD/dumps" --compress zstd --prune-backups keep-last=1
+is "$(ls dumps | sed 's/-20[0-9_-]*//' | xargs)" "vzdump-qemu-300.log vzdump-qemu-300.vma.zst"
+fails 255 vzdump 300 --dumpdir /nonexistent
+vzdump 300 --stdout >vzdump-qemu-300.vma
+qmrestore "$PWD/vzdump-qemu-300.vma" 303
+qm destroy 303
 pvesm free "$archive"
 qm migrate 301 n2
 fails 2 qm destroy 301

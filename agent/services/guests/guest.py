@@ -18,6 +18,7 @@ from agent.access.authz.guest_options import Target
 from agent.access.caller import CallerKind, current_caller
 from agent.guests.cloudinit_drive import with_hashed_password
 from agent.guests.container_mount import mount_container, unmount_container
+from agent.guests.container_trim import trim_container
 from agent.guests.create import check_create, create_guest, plan_create
 from agent.guests.datacenter import load_defaults
 from agent.guests.defaults import assign_mac_addresses
@@ -347,6 +348,10 @@ class GuestService(GuestRpcService, guest_pb2_grpc.GuestServiceServicer):
     @guest_task
     async def UnmountContainer(self, request: pb.UnmountContainerRequest, context: Any, file: GuestFile) -> GuestTask:
         return self._plain_task(file, "umount", unmount_container)
+
+    @guest_task
+    async def TrimContainer(self, request: pb.TrimContainerRequest, context: Any, file: GuestFile) -> GuestTask:
+        return self._plain_task(file, "trim", partial(trim_container, is_root_only=request.root_only))
 
     @on_owner
     async def SendGuestKeys(

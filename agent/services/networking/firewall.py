@@ -145,6 +145,7 @@ class FirewallService(firewall_pb2_grpc.FirewallServiceServicer):
         return pb.GetFirewallStatusResponse(
             active=not inactive,
             problems=filter(None, [self._enforcer.error or inactive, *problems]),
+            failed=bool(self._enforcer.error),
             unconfirmed=bool(pending),
             datacenter_enabled=not compiled.why_inactive(CLUSTER),
             hidden_rules=[

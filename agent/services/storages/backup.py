@@ -6,6 +6,7 @@ import os
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import aclosing, suppress
+from dataclasses import replace
 from functools import partial, wraps
 from typing import Any
 
@@ -16,7 +17,18 @@ from agent.access.authz.guest_changes import needs_of_update
 from agent.access.authz.guest_options import Target
 from agent.access.authz.requirements import perm
 from agent.access.authz.volumes import may_remove
-from agent.backup import archives, cluster_config, dump, live_restore, prune, rebuild, repository, restore, restore_test
+from agent.backup import (
+    archives,
+    cluster_config,
+    dump,
+    dumpdir,
+    live_restore,
+    prune,
+    rebuild,
+    repository,
+    restore,
+    restore_test,
+)
 from agent.backup.copies import copy_backups, require_repositories
 from agent.backup.defaults import load_defaults
 from agent.backup.files import download, list_files
@@ -110,7 +122,9 @@ class BackupService(backup_pb2_grpc.BackupServiceServicer):
     @idempotent
     @_on_node
     async def CreateBackup(self, request: pb.CreateBackupRequest, context: Any) -> pb.CreateBackupResponse:
-        options = parse_options(request.options)
+        directory, given = dumpdir.split_dumpdir(request.options)
+        options = parse_options(given | ({"storage": dumpdir.STORAGE} if directory else {}))
+        host = await dumpdir.with_dumpdir(self._host, directory) if directory else self._host
         authorizer = current_authorizer()
         defaults = await load_defaults(self._host)
         # Fixing the storage keeps a backup that follows its guest to another node on the one that is authorized here.
@@ -123,11 +137,11 @@ class BackupService(backup_pb2_grpc.BackupServiceServicer):
         vmids = [vmid for vmid in await self._local_guests(options) if principal.may(f"/vms/{vmid}", "VM.Backup")]
         if not vmids and not options.flag("cluster-config"):
             return pb.CreateBackupResponse()
-        (await self._host.storages()).require_content(options["storage"], "backup")
+        (await host.storages()).require_content(options["storage"], "backup")
 
         async def work(handle: TaskHandle) -> None:
             report = Report(self._host, self.backups.notify, handle.upid, [*vmids])
-            await BackupRun(self.backups, handle, options, defaults, report).run()
+            await BackupRun(replace(self.backups, host=host), handle, options, defaults, report).run()
 
         return pb.CreateBackupResponse(
             task=self._start("vzdump", str(vmids[0]) if len(vmids) == 1 else "", work, vmids)

@@ -58,6 +58,7 @@ _STATUS = record(
     {
         "active": flag(),
         "datacenter": flag("The datacenter's firewall is on").source("datacenter_enabled"),
+        "failed": flag("The node could not load the current rules"),
         "unconfirmed": flag(),
         "problems": many(text()),
         "hidden": many(_HIDDEN_RULE, "Rules that never apply").source("hidden_rules"),

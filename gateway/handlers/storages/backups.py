@@ -157,7 +157,9 @@ def _operation(method: str, path: str, rpc: str, summary: str, handler: Handler,
 
 
 _VZDUMP, _STORAGE = "/nodes/{node}/vzdump", "/nodes/{node}/storage/{storage}"
-_OPTIONS = option_parameters(BACKUP_OPTIONS.values())
+_OPTIONS = option_parameters(BACKUP_OPTIONS.values()) | {
+    "dumpdir": text("Directory of the node to use instead of a storage", optional=True)
+}
 _VOLUME = text("Volume ID of the backup", max_length=600)
 _FILE = {**NODE_PATH, "storage": text(), "volume": _VOLUME, "filepath": text("Base64-encoded path, or /")}
 _PRUNE: dict[str, Any] = {

@@ -155,6 +155,20 @@ def unmount(session: Session, vmid: int) -> None:
     _print_log(session, session.client.guests.unmount(vmid))
 
 
+@ct.command("trim")
+@click.argument("vmid", type=int)
+@click.option("--ignore-mountpoints", is_flag=True, help="Trim only the root file system.")
+@click.pass_obj
+def _trim(session: Session, vmid: int, ignore_mountpoints: bool) -> None:
+    """Return the free space in a container's volumes to their storages.
+
+    \b
+    Example:
+      kvorum ct trim 101
+    """
+    _print_log(session, session.client.guests.trim(vmid, root_only=ignore_mountpoints))
+
+
 def _print_log(session: Session, upid: str) -> None:
     """Print a task's log on standard output, where scripts look for the mount's path. Raises TaskFailed."""
     for update in session.client.tasks.follow(upid):

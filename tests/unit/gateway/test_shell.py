@@ -21,7 +21,17 @@ from kvorum.cli.session import Session
 from kvorum.cli.setup import aliases
 from kvorum.client.endpoint import Endpoint
 from kvorum.errors import NotFound, Refused
-from kvorum.v1 import cluster_pb2, guest_agent_pb2, guest_pb2, ha_pb2, imports_pb2, options_pb2, task_pb2, vm_pb2
+from kvorum.v1 import (
+    cluster_pb2,
+    firewall_pb2,
+    guest_agent_pb2,
+    guest_pb2,
+    ha_pb2,
+    imports_pb2,
+    options_pb2,
+    task_pb2,
+    vm_pb2,
+)
 
 from support.gateway_agent import TOKEN, UPID, FakeAgent
 
@@ -52,6 +62,26 @@ async def agent(tmp_path, monkeypatch):
     async with fake.serving(tmp_path / "s"):
         fake.run = lambda line, **more: asyncio.to_thread(invoke, line, **more)
         yield fake
+
+
+@pytest.mark.parametrize(
+    ("status", "line"),
+    [
+        ({"datacenter_enabled": True, "active": True}, "enabled/running"),
+        ({"datacenter_enabled": True, "active": True, "failed": True}, "enabled/stopped"),
+        ({"datacenter_enabled": True}, "enabled/stopped"),
+        ({}, "disabled/running"),
+    ],
+)
+async def test_the_firewall_runs_only_if_its_rules_are_loaded(agent, status, line):
+    agent.replies["GetFirewallStatus"] = firewall_pb2.GetFirewallStatusResponse(**status, problems=["why"])
+    assert (await agent.run("pve-firewall status")).stdout == f"Status: {line}\n"
+
+
+@pytest.mark.parametrize("line", ["qm unlock 999", "pct exec 999 true", "pct fstrim 999"])
+async def test_delegated_verbs_exit_with_2_for_an_unknown_guest(agent, line):
+    agent.replies["GetGuest"] = NotFound("no guest 999")
+    assert (await agent.run(line)).exit_code == 2
 
 
 def test_every_program_has_a_link():
@@ -86,7 +116,7 @@ def test_every_native_verb_gives_its_command_valid_arguments(name, monkeypatch):
 
     monkeypatch.setattr(engine, "run_native", parse_only)
     monkeypatch.setattr(this_node, "require_here", lambda *_: None)
-    samples = {"file": __file__, "iface": "serial1", "keep-env": "0", "full": "1"}
+    samples = {"file": __file__, "iface": "serial1", "keep-env": "0", "full": "1", "ignore-mountpoints": "1"}
     arguments = verb.arguments.replace(REST, "").split()
     options = [f"--{key}={samples.get(key, '100')}" for key in verb.parameters if key not in arguments]
     assert invoke(shlex.join([*name.split(), *options, *(samples.get(key, "100") for key in arguments)])).exit_code == 0
@@ -310,7 +340,7 @@ async def test_pvesh_prints_only_the_bare_task_id_into_a_pipe(agent):
     [
         ("pvesh create /nodes/n1/qemu --node n1 --vmid 100", {"node": "n1", "vmid": 100}),
         ("pvesh set /nodes/n1/qemu/100/config --agent", {"agent": "1"}),
-        ("vzdump 100 --stdout", {"stdout": "1"}),
+        ("vzdump 100 --stdout", {"stdout": True}),
         ("qm set 100 --hotplug", {"hotplug": "1"}),
         ("vzdump 100 --compress --storage nas", {"compress": "1"}),
     ],

@@ -15,6 +15,7 @@ from agent.backup.report import Report, report_interrupted
 from agent.backup.results import History, Run, Status
 from agent.backup.vzdump import BackupContext
 from agent.doctor.config_files import check_store
+from agent.notifications import transports
 from agent.tasks import TaskRunner
 from clusterfs import cluster_time
 from kvorum.config.backup import BackupOptions
@@ -115,6 +116,19 @@ async def test_an_interrupted_task_names_the_remaining_guests(node):
     await report_interrupted(node.host, node.context.notify, step.arguments)
     assert "not backed up: 101, 102" in node.sent[0].message and node.sent[0].fields["job-id"] == "j"
     assert [node.last(name) for name in ("j", 100, 101)] == [Status.failed, Status.ok, Status.failed]
+
+
+async def test_mailto_also_gets_the_report_of_an_interrupted_task(node, tmp_path, monkeypatch):
+    (sendmail := tmp_path / "sendmail").write_text(f'#!/bin/sh\n(echo "$@"; cat) >{tmp_path}/mail\n')
+    sendmail.chmod(0o755)
+    monkeypatch.setattr(transports, "SENDMAIL", str(sendmail))
+    report = Report(node.host, node.context.notify, "upid", [100], mailto="root,ops@example.com")
+    await report_interrupted(node.host, node.context.notify, report.recovery_step().arguments)
+    mail = (tmp_path / "mail").read_text()
+    assert "-- root ops@example.com\n" in mail and "Subject: Backup failed on n1" in mail and node.sent
+    sendmail.unlink()
+    await report.finish(notify_success=True)
+    assert report.mail_error.startswith("cannot send mail to root, ops@example.com: ")
 
 
 def test_one_node_warns_about_listed_guests_that_are_not_backed_up():

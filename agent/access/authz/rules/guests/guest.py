@@ -57,6 +57,7 @@ RULES = service(
     UnlockGuest=users(all_of(CHANGES_CLUSTER, perm(ask.guest, "VM.Config.Options"))),
     MountContainer=ROOT,
     UnmountContainer=ROOT,
+    TrimContainer=ROOT,
     StartGuest=users(POWER),
     ShutdownGuest=users(POWER),
     StopGuest=users(POWER),

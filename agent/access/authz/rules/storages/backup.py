@@ -34,7 +34,10 @@ _READING = (
 
 
 def _created(request: Any, _index: Any) -> Iterator[Requirement]:
-    options = parse_options(request.options)
+    options = parse_options({key: value for key, value in request.options.items() if key != "dumpdir"})
+    if request.options.get("dumpdir"):
+        # As for reading an archive by its path. Old archives in the directory may be pruned.
+        yield from (HOST_ACCESS, perm("/vms", "VM.Config.Disk"), perm("/storage", "Datastore.Allocate"))
     if "storage" in options:
         yield perm(f"/storage/{options['storage']}", "Datastore.AllocateSpace")
     yield from (perm(f"/vms/{vmid}", "VM.Backup") for vmid in options.guests())
@@ -142,7 +145,8 @@ RULES = service(
             _created,
             "VM.Backup on each guest and Datastore.AllocateSpace on the storage; Datastore.Allocate for prune-backups; "
             "Sys.Modify on / for bwlimit, ionice, performance, restore-test, cluster-config, script and tmpdir; "
-            "VM.Config.Options on each guest for the last two",
+            "VM.Config.Options on each guest for the last two; "
+            "Sys.Modify on /, VM.Config.Disk on /vms and Datastore.Allocate on /storage for dumpdir",
         )
     ),
     RestoreBackup=users(PerRequest(_restored, f"VM.Allocate on /vms/{{vmid}}, or VM.Backup to overwrite; {_READING}")),
