@@ -150,6 +150,10 @@ def check(
         elif not schema.optional:
             errors[name] = MISSING
     if errors:
+        # The request will not reach the agent, so name the values that the agent would refuse as well.
+        for name, converted in values.items():
+            if (schema := find(schemas, name)) and schema.error_of and (error := schema.error_of(name, str(converted))):
+                errors[name] = error
         raise invalid_parameters(errors)
     return values
 

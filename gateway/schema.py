@@ -43,6 +43,8 @@ class Schema:
     properties: Mapping[str, "Schema"] = field(default_factory=dict)
     # For objects: allow additional properties.
     is_open: bool = False
+    # For parameters that the agent validates: returns the error in a name and value, or "". See `parameters.check`.
+    error_of: Callable[[str, str], str] | None = None
     # For results: how `value_of` reads this value from the enclosing message.
     read: Callable[[Any], Any] | None = None
 

@@ -34,6 +34,8 @@ from .schema import check_config
 from .templates import convert_disks
 from .volume_allocation import VolumeSpec, disk_bytes, make_volumes, plan_volumes
 
+_NO_ROOTFS = "a container needs a rootfs"
+
 
 @dataclass(frozen=True, slots=True)
 class CreatePlan:
@@ -68,7 +70,12 @@ def plan_create(
     tag_rules: TagRules = DEFAULT_TAG_RULES,
 ) -> CreatePlan:
     """Validate the settings and build a creation plan. Raises InvalidInput or ConfigError."""
-    notices = check_config(settings, kind)
+    try:
+        notices = check_config(settings, kind)
+    except InvalidInput as error:
+        if kind is GuestKind.container and "rootfs" not in settings:
+            error.details["field.rootfs"] = _NO_ROOTFS
+        raise
     settings = assign_mac_addresses(settings, random=rng, kind=kind, mac_prefix=mac_prefix)
     settings = normalised(settings, kind, {}, tag_rules)
     description = settings.pop("description", "")
@@ -77,9 +84,7 @@ def plan_create(
         raise InvalidInput("a password or SSH keys can only be set with a container template", field="password")
     if kind is GuestKind.container:
         if "rootfs" not in settings:
-            raise InvalidInput(
-                "a container needs a rootfs", field="rootfs", remedy="add a setting such as rootfs=local:1"
-            )
+            raise InvalidInput(_NO_ROOTFS, field="rootfs", remedy="add a setting such as rootfs=local:1")
         if template:
             parse_volid(template, field="template")
         elif any(spec.disk.key == "rootfs" for spec in volume_specs):

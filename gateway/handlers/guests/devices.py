@@ -25,7 +25,9 @@ async def get_mapping(kind: str, call: Call) -> Value:
     await call.require(mappings.acl_path(kind, call.text("id")), "Mapping.Audit", "Mapping.Use", "Mapping.Modify")
     if (found := (await _mappings(kind, call)).get(call.text("id"))) is None:
         raise NotFound(f"{kind} mapping '{call.text('id')}' does not exist")
-    return found
+    assert isinstance(found, dict)
+    # The bpg provider needs an empty description to be absent. Released versions promise one for the other kinds.
+    return {name: value for name, value in found.items() if (kind, name, value) != ("dir", "description", "")}
 
 
 async def _mappings(kind: str, call: Call) -> dict[str, Value]:
@@ -115,6 +117,7 @@ def _usb_row(device: pb.HostDevice) -> Value:
 _ID = {"id": text("Name of the mapping", pattern=mappings.NAME)}
 _ENTRY = text("A device or directory, such as node=n1,path=0000:01:00,id=10de:2231", max_length=4096)
 _MAPPING = record({"id": text(), "map": many(text()), "description": text()}, is_open=True)
+_DIRECTORY = record({**_MAPPING.properties, "description": text(optional=True)}, is_open=True)
 _DEVICE = {
     "pci": {**dict.fromkeys(("id", "class", "vendor", "device"), text()), "iommugroup": integer()},
     "usb": dict.fromkeys(("vendid", "prodid", "speed"), text())
@@ -129,7 +132,7 @@ def _operations(kind: str) -> Iterator[Operation]:
     for method, suffix, handler, rpc, summary, parameters, result in (
         ("GET", "", list_mappings, "ListMappings", "List {}s", {"check-node": text(optional=True)}, many(_MAPPING)),
         ("POST", "", create_mapping, "CreateMapping", "Create a {}", new, NULL),
-        ("GET", "/{id}", get_mapping, "ListMappings", "Show a {}", _ID, _MAPPING),
+        ("GET", "/{id}", get_mapping, "ListMappings", "Show a {}", _ID, _DIRECTORY if kind == "dir" else _MAPPING),
         ("PUT", "/{id}", update_mapping, "UpdateMapping", "Change a {}", changed, NULL),
         ("DELETE", "/{id}", delete_mapping, "DeleteMapping", "Delete a {}", _ID, NULL),
     ):

@@ -3,15 +3,18 @@
 import re
 import shlex
 from collections.abc import Mapping
+from dataclasses import replace
+from functools import partial
 
 from gateway import option_schemas
 from gateway.call import Call
 from gateway.operation import Operation
 from gateway.parameters import as_settings
-from gateway.schema import Value, find, many, number, record, text
+from gateway.schema import Kind, Value, find, many, number, record, text
 from kvorum.config import options
 from kvorum.config.guest import VM_DISK_KEY
 from kvorum.config.options import Option
+from kvorum.errors import InvalidInput
 
 _KINDS = {"qemu": "vm", "lxc": "ct"}
 _SNAPTIME = Option("snaptime", "integer", "")
@@ -26,6 +29,25 @@ def _public(kind: str) -> dict[str, Option]:
 
 # Request parameters that set guest config options, by guest type.
 SETTINGS = {kind: option_schemas.option_parameters(_public(kind).values()) for kind in _KINDS}
+
+
+def _setting_error(kind: str, key: str, value: str) -> str:
+    try:
+        if value:
+            options.check_setting(_KINDS[kind], key, _as_stored(key, value))
+    except InvalidInput as error:
+        return error.message
+    return ""
+
+
+# As `SETTINGS`, for a new guest. An existing one may have invalid values, which clients send back.
+NEW_SETTINGS = {
+    kind: {
+        name: replace(one, error_of=partial(_setting_error, kind)) if one.kind is Kind.string else one
+        for name, one in settings.items()
+    }
+    for kind, settings in SETTINGS.items()
+}
 CONFIGS = {
     kind: record(
         {
@@ -50,12 +72,16 @@ def request_settings(call: Call, kind: str) -> dict[str, str]:
     settings = as_settings(call.parameters, [name for name in call.parameters if find(SETTINGS[kind], name)])
     if call.has("cdrom"):
         settings["ide2"] = f"{call.text('cdrom').replace(',media=cdrom', '')},media=cdrom"
-    if "\0" in settings.get("env", ""):
+    return {key: _as_stored(key, value) for key, value in settings.items()}
+
+
+def _as_stored(key: str, value: str) -> str:
+    if key == "env" and "\0" in value:
         # Proxmox VE separates the variables with NUL, which a config file cannot hold.
-        settings["env"] = shlex.join(filter(None, settings["env"].split("\0")))
-    for key in filter(VM_DISK_KEY.fullmatch, settings):
-        settings[key] = _OLD_BURST_LENGTH.sub(r"\1_max_length=", re.sub("(^|,)volume=", r"\1file=", settings[key]))
-    return settings
+        return shlex.join(filter(None, value.split("\0")))
+    if VM_DISK_KEY.fullmatch(key):
+        return _OLD_BURST_LENGTH.sub(r"\1_max_length=", re.sub("(^|,)volume=", r"\1file=", value))
+    return value
 
 
 def config_response(config: Mapping[str, str], kind: str) -> dict[str, Value]:

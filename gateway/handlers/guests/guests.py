@@ -10,7 +10,14 @@ from typing import Any
 
 from gateway.call import Call
 from gateway.errors import ApiError, invalid_parameters
-from gateway.handlers.guests.guest_options import CONFIGS, SETTINGS, config_response, request_settings, typed_value
+from gateway.handlers.guests.guest_options import (
+    CONFIGS,
+    NEW_SETTINGS,
+    SETTINGS,
+    config_response,
+    request_settings,
+    typed_value,
+)
 from gateway.handlers.shared_parameters import (
     DIGEST,
     GUEST_PATH,
@@ -229,7 +236,7 @@ def _rows(kind: str) -> tuple[Operation, ...]:
         summary=f"Create a {word}",
         handler=partial(_bound, create, kind),
         rpc="GuestService/CreateGuest",
-        parameters={**NODE_PATH, "vmid": VMID, **SETTINGS[kind], **_CREATE_PARAMETERS[kind]},
+        parameters={**NODE_PATH, "vmid": VMID, **NEW_SETTINGS[kind], **_CREATE_PARAMETERS[kind]},
         result=TASK,
         place=HandlingNode.named,
     )

@@ -11,7 +11,7 @@ from gateway.errors import from_error
 from gateway.routes import OPERATIONS
 from gateway.unsupported_parameters import UNSUPPORTED
 from kvorum.errors import AlreadyExists, InvalidInput, NotFound, Refused
-from kvorum.v1 import backup_pb2, cluster_pb2, metrics_pb2, task_pb2, volume_pb2
+from kvorum.v1 import backup_pb2, cluster_pb2, device_pb2, metrics_pb2, task_pb2, volume_pb2
 
 from support.gateway_agent import BY_TOKEN, UPID, FakeAgent, front
 from support.gateway_rights import gate, prepare, principal
@@ -44,6 +44,18 @@ def test_field_errors_keep_the_remedy_and_the_other_fields():
 async def test_a_400_lists_every_bad_parameter(client):
     status, _, body = await client.ask("POST", "/nodes/n1/qemu", data={"start": "x", "nope": "1"}, headers=BY_TOKEN)
     assert (status, set(body["errors"])) == (400, {"vmid", "start", "nope"})
+
+
+async def test_a_missing_parameter_does_not_hide_an_invalid_setting(client):
+    settings = {"net0": "nonsense,rate=x", "name": "a_b", "scsi0": "volume=local:1", "description": "fine"}
+    status, _, body = await client.ask("POST", "/nodes/n1/qemu", data=settings, headers=BY_TOKEN)
+    assert (status, set(body["errors"])) == (400, {"vmid", "net0", "name"})
+
+
+async def test_a_directory_mapping_without_a_description_has_none(client, agent):
+    agent.replies["ListMappings"] = device_pb2.ListMappingsResponse(mappings=[{"id": "media"}])
+    _, _, body = await client.ask("GET", "/cluster/mapping/dir/media", headers=BY_TOKEN)
+    assert body["data"]["id"] == "media" and "description" not in body["data"]
 
 
 async def test_a_form_needs_no_content_type(client, agent):
