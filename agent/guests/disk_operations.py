@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
+from typing import TypeVar
 
 from agent.hypervisors.capabilities import BlockJobs
 from agent.hypervisors.driver import RunState
@@ -9,7 +10,7 @@ from agent.storage import filesystem
 from agent.tasks import TaskHandle, UndoStep
 from agent.tasks.queue import TASK_QUEUE_TIMEOUT_S
 from kvorum.config import GuestConfig
-from kvorum.config.guest import PENDING
+from kvorum.config.guest import PENDING, Entries
 from kvorum.config.sizes import render_size
 from kvorum.errors import (
     PASSING,
@@ -27,15 +28,17 @@ from .disk_config import Disk, is_common_content, is_disk_key, is_owned, parse_d
 from .inventory import GuestFile, GuestKind
 from .volume_allocation import ALIGNMENT_BYTES
 
+_Block = TypeVar("_Block", bound=Entries)
 _POLL_INTERVAL_S = 1.0
 # Proxmox VE's lock for container disk operations. Without a lock, HA may move a stopped guest's config.
 LOCK = "disk"
 UNLOCK_DISK = "unlock-disk"
 
 
-def find_disk(file: GuestFile, key: str, *, expected_version: int = 0, any_owner: bool = False) -> tuple[Disk, Volid]:
-    """Return a disk and its volume, which must belong to the guest unless `any_owner` is set.
+def find_disk(file: GuestFile, key: str, *, expected_version: int = 0, for_resize: bool = False) -> tuple[Disk, Volid]:
+    """Return a disk and its volume, which must belong to the guest and have no pending change.
 
+    With `for_resize`, it may have any owner, and pending options under the same key.
     Raises InvalidInput, NotFound, Unsupported or StaleVersion.
     """
     if expected_version and file.version != expected_version:
@@ -53,12 +56,13 @@ def find_disk(file: GuestFile, key: str, *, expected_version: int = 0, any_owner
     disk = parse_disk(key, value)
     if disk.volid is None or disk.is_cdrom:
         raise Unsupported(f"{key} of guest {file.vmid} is not a disk volume on a storage")
-    if is_common_content(disk.volid) or not (any_owner or is_owned(disk.volid, file.vmid)):
+    if is_common_content(disk.volid) or not (for_resize or is_owned(disk.volid, file.vmid)):
         raise Unsupported(
             f"{key}: {disk.volid} is not owned by this guest",
             remedy="choose a disk that the guest owns; other guests may be using this one",
         )
-    if any(disk.volid in value for block in file.config.sections if block.name == PENDING for value in block.values()):
+    pending = file.config.section(PENDING) or {}
+    if any(disk.volid in value for name, value in pending.items() if not (for_resize and name == key)):
         raise Refused(f"{key} has a pending change", remedy="apply or revert it first")
     if "vmstate" in file.config:
         raise Refused(f"guest {file.vmid} is suspended to disk", remedy="start it first")
@@ -81,7 +85,7 @@ async def resize_disk(
         file = await context.own_unlocked(vmid, handle)
         if authorize is not None:
             await authorize(file)
-        _, volid = find_disk(file, key, expected_version=expected_version, any_owner=True)
+        _, volid = find_disk(file, key, expected_version=expected_version, for_resize=True)
         storages = await context.storages()
         before = await storages.size(volid)
         if key in ("efidisk0", "tpmstate0"):
@@ -105,9 +109,9 @@ async def resize_disk(
 
         async def record(size: int) -> None:
             def edit(config: GuestConfig) -> GuestConfig:
-                disk = parse_disk(key, config[key]) if key in config else None
-                config = _unlocked(config)
-                return config.set(key, disk.render(size=render_size(size))) if disk and disk.volid == volid else config
+                if (pending := config.section(PENDING)) is not None:
+                    config = config.with_section(PENDING, _resized(pending, key, volid, size))
+                return _resized(_unlocked(config), key, volid, size)
 
             await context.change(file, edit, reason=f"resize {key}")
 
@@ -121,6 +125,11 @@ async def resize_disk(
             raise
         handle.log(f"resized {key} from {render_size(before)} to {render_size(wanted)}")
         await record(wanted)
+
+
+def _resized(block: _Block, key: str, volid: Volid, size_bytes: int) -> _Block:
+    disk = parse_disk(key, block[key]) if key in block else None
+    return block.set(key, disk.render(size=render_size(size_bytes))) if disk and disk.volid == volid else block
 
 
 async def _require_sole_user(context: OperationContext, file: GuestFile, key: str, volid: Volid) -> None:
@@ -138,7 +147,7 @@ async def _require_sole_user(context: OperationContext, file: GuestFile, key: st
 
 async def grow(context: OperationContext, handle: TaskHandle, file: GuestFile, key: str, size_bytes: int) -> int:
     """Grow a disk's volume and a container's file system, and return the size after rounding."""
-    storages, (disk, volid) = await context.storages(), find_disk(file, key, any_owner=True)
+    storages, (disk, volid) = await context.storages(), find_disk(file, key, for_resize=True)
     in_use = await is_in_use(context, file, key)
     if file.kind is GuestKind.container:
         # Growing the file system can take minutes, and it must not be used elsewhere during that time.

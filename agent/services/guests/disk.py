@@ -35,7 +35,7 @@ class DiskService(GuestRpcService, disk_pb2_grpc.DiskServiceServicer):
     async def ResizeDisk(self, request: pb.ResizeDiskRequest, context: Any, file: GuestFile) -> GuestTask:
         if not 0 < request.size_bytes <= SIZE_MAX:
             raise InvalidInput(f"invalid disk size: {request.size_bytes} bytes", field="size")
-        find_disk(file, request.disk, expected_version=request.expected_version, any_owner=True)
+        find_disk(file, request.disk, expected_version=request.expected_version, for_resize=True)
         authorize = partial(_authorize_storage, current_authorizer(), request.disk)
         await authorize(file)
 
@@ -92,4 +92,4 @@ class DiskService(GuestRpcService, disk_pb2_grpc.DiskServiceServicer):
 
 
 async def _authorize_storage(authorizer: Authorizer, key: str, file: GuestFile) -> None:
-    await authorizer.require([(key, allocates(parse_volid(find_disk(file, key, any_owner=True)[1])[0]))])
+    await authorizer.require([(key, allocates(parse_volid(find_disk(file, key, for_resize=True)[1])[0]))])

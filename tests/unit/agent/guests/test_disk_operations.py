@@ -95,6 +95,14 @@ async def test_absolute_and_relative_resize(world: World) -> None:
     assert world.driver.asked == []
 
 
+async def test_a_disk_with_pending_options_grows_and_keeps_them(world: World) -> None:
+    host, disk = await world.make(), "slow:100/vm-100-disk-0.qcow2"
+    pending = {"scsi0": f"{disk},cache=writeback,size=4M"}
+    await host.change(await host.own(VM), lambda config: config.with_section("PENDING", pending), reason="test")
+    await resize_disk(host, FakeHandle(), VM, "scsi0", size_bytes=6 * MIB)  # type: ignore[arg-type]
+    assert f"{disk},size=6M,ssd=1\n" in world.text(VM) and f"{disk},cache=writeback,size=6M\n" in world.text(VM)
+
+
 async def test_a_running_vm_is_notified_of_the_new_size(world: World) -> None:
     host, handle = await world.make(), FakeHandle()
     world.driver.states = {VM: RunState.running, CT: RunState.running}
