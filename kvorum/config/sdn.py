@@ -231,8 +231,6 @@ def _subnet_conflicts(
     for key in sorted(subnet.keys() & {"snat", "dhcp-range", "dhcp-dns-server"}):
         if zone["type"] != "simple" or "gateway" not in subnet:
             yield key, f"{key} needs a subnet with a gateway in a simple zone"
-        elif key != "snat" and "dhcp" not in zone:
-            yield key, f"{key} needs dhcp=dnsmasq in the zone"
         elif key != "snat" and not can_have_dhcp(str(network)):
             yield key, f"{key} needs more than one address, and in IPv6 a prefix of at least {_DHCPV6_PREFIX_MIN} bits"
     for first, last in dhcp_ranges(subnet.get("dhcp-range", "")):

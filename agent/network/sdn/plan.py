@@ -188,3 +188,13 @@ def dnsmasq_config(vnet: Vnet, hosts: Iterable[tuple[str, str]]) -> str:
     for mac, ip in hosts:
         by_mac.setdefault(mac, []).append(f"[{ip}]" if ":" in ip else ip)
     return "\n".join([*lines, *(f"dhcp-host={mac},id:*,{','.join(ips)}" for mac, ips in by_mac.items() if mac), ""])
+
+
+def unserved(objects: Objects) -> list[str]:
+    """Name the subnets that have DHCP settings although their zone runs no DHCP server."""
+    return [
+        f"{name}: no DHCP server uses {' and '.join(keys)}; set dhcp=dnsmasq in the zone"
+        for name, settings in objects.items()
+        if (keys := sorted(settings.keys() & {"dhcp-range", "dhcp-dns-server"}))
+        and "dhcp" not in objects[Name.parse(name).zone]
+    ]

@@ -135,6 +135,8 @@ class SdnService(NodeRpcService, sdn_pb2_grpc.SdnServiceServicer):
                 ],
             )
             failures = []
+            for line in plan.unserved(pending.objects):
+                handle.warn(line)
             for one in await self._cluster_status():
                 line = f"{one.node}: {one.name}: {one.error or 'available'}"
                 (handle.warn if one.error else handle.log)(line)

@@ -53,7 +53,6 @@ class Files(dict):
         (SUBNET, {"dhcp-dns-server": "fd00::53"}, False, "must be an IPv4 address"),
         ("nat/web/fd00::/48", {"gateway": "fd00::1", "dhcp-range": "fd00::2-fd00::9"}, True, "at least 64 bits"),
         ("nat/web/192.0.2.5/32", {"gateway": "fd00::1"}, True, "must be an IPv4 address"),
-        ("nat", {"dhcp": ""}, False, "needs dhcp"),
         ("lan", None, False, "needs lan"),
     ],
 )
@@ -110,3 +109,11 @@ async def test_a_vnet_is_authorised_by_its_zone():
     assert acl_index.bridge_path("web") == "/sdn/zones/nat/web"
     assert acl_index.bridge_path("vmbr0", "7") == "/sdn/zones/localnetwork/vmbr0/7"
     assert index(b"{").bridge_path("web") == "/sdn"
+
+
+def test_dhcp_settings_without_a_server_are_accepted_and_reported():
+    subnet = {"type": "subnet", "vnet": "web", "gateway": "10.0.0.1", "dhcp-dns-server": "10.0.0.53"}
+    objects = {"nat": {"type": "simple"}, "nat/web": {"type": "vnet", "zone": "nat"}, SUBNET: subnet}
+    assert not list(sdn.conflicts(objects))
+    assert "no DHCP server uses dhcp-dns-server" in plan.unserved(objects)[0]
+    assert not plan.unserved(objects | {"nat": {"type": "simple", "dhcp": "dnsmasq"}})
