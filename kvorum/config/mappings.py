@@ -22,10 +22,12 @@ NAME = r"[A-Za-z][A-Za-z0-9_-]{0,63}"
 DEVICE_ID = r"(?:0x)?[0-9a-fA-F]{4}:(?:0x)?[0-9a-fA-F]{4}"
 _ADDRESS = r"(?:[0-9a-fA-F]{4,5}:)?[0-9a-fA-F]{2}:[0-9a-fA-F]{2}(?:\.[0-7])?"
 PCI_PATH = rf"{_ADDRESS}(?:;{_ADDRESS}){{0,7}}"
+# Proxmox VE stores any hexadecimal digit as the function. The device check reports one that does not exist.
+_MAPPED_PCI_PATH = PCI_PATH.replace("[0-7]", "[0-9a-fA-F]")
 USB_PATH = r"[0-9]+-[0-9]+(?:\.[0-9]+)*"
 _COMMON = {"node": r"[A-Za-z0-9][A-Za-z0-9.-]*", "id": DEVICE_ID, "description": r".*"}
 _FIELDS = {
-    "pci": {**_COMMON, "path": PCI_PATH, "subsystem-id": DEVICE_ID, "iommugroup": r"-?[0-9]{1,6}"},
+    "pci": {**_COMMON, "path": _MAPPED_PCI_PATH, "subsystem-id": DEVICE_ID, "iommugroup": r"-?[0-9]{1,6}"},
     "usb": {**_COMMON, "path": USB_PATH},
     "dir": {"node": _COMMON["node"], "path": r"(?:/(?!\.\.(?:/|$))[^/;,=()]*)+"},
 }

@@ -63,6 +63,11 @@ def test_entries_below_a_bad_header_join_no_other_mapping():
     assert str(mappings.check(content, "/mapping/pci.cfg")[0]).endswith("pci.cfg:5: invalid mapping name")
 
 
+def test_a_mapping_may_name_a_function_that_no_device_has():
+    content = mappings.with_mapping("pci", b"", "odd", ["node=n1,path=6a4f:74:43.f,id=10de:2231"], "")
+    assert mappings.load("pci", content)["odd"].errors == []
+
+
 def test_a_directory_mapping_has_one_entry_for_each_node():
     with pytest.raises(InvalidInput, match="n1 has more than one directory"):
         mappings.with_mapping("dir", b"", "media", ["node=n1,path=/a", "node=n2,path=/a", "path=/b,node=n1"], "")
