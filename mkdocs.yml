@@ -30,6 +30,7 @@ nav:
       - operating/snapshots.md
   - Storage and backup:
       - operating/storage.md
+      - operating/ceph.md
       - operating/disks.md
       - operating/trash.md
       - operating/backup.md

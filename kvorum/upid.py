@@ -47,6 +47,8 @@ WORKER_TYPES = frozenset(
         *("startall", "stopall", "suspendall", "migrateall"),
         *("lvmcreate", "lvmthincreate", "zfscreate", "dircreate"),
         *("lvmremove", "lvmthinremove", "zfsremove", "dirremove", "wipedisk", "diskreplace", "zfsinstall"),
+        *(f"ceph{verb}{kind}" for verb in ("create", "destroy") for kind in ("mon", "mgr", "mds", "osd", "pool")),
+        *("cephsetup", "cephjoin", "cephreplaceosd", "cephsetpool", "cephsetflags", "cephfscreate", "cephdestroyfs"),
     }
 )
 

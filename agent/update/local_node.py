@@ -8,6 +8,7 @@ from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
 
+from agent.ceph import managed as managed_ceph
 from agent.context import AgentContext
 from agent.doctor.report import diagnose
 from agent.guests.context import OperationContext
@@ -106,6 +107,8 @@ class LocalNode:
             else ""
             for check in await diagnose(self._context.paths, self._context.accelerator)
         }
+        if problems := await self._ceph_obstacles():
+            found["Ceph"] = problems[0]
         if self._context.require_identity().witness:
             return found
         here, storages = node_resource(self._name), await self._host.storages()
@@ -116,6 +119,13 @@ class LocalNode:
                 found[f"storage {name}"] = "" if one and one.active else (one and one.error) or "not active"
         return found
 
+    async def _ceph_obstacles(self) -> tuple[str, str] | None:
+        if not (ceph := await managed_ceph(self._context)):
+            return None
+        from agent.ceph import upkeep
+
+        return await upkeep.obstacles(ceph)
+
     # The cluster
 
     async def ping(self, name: str) -> None:
@@ -125,6 +135,7 @@ class LocalNode:
         snapshot, here = await self._snapshot(), self._name
         view, others = snapshot.view, [one for one in snapshot.reading.replica.members if one.name != here]
         services = view.status.service_status.values()
+        ceph_recovery, ceph_refusal = await self._ceph_obstacles() or ("", "")
         return ClusterFacts(
             node=here,
             others=tuple(one.name for one in others),
@@ -135,6 +146,8 @@ class LocalNode:
             is_ha_disarmed=view.status.disarm is not None,
             in_maintenance=view.status.is_drained(here),
             capacity_problem=await asyncio.to_thread(_capacity_problem, snapshot, here),
+            ceph_recovery=ceph_recovery,
+            ceph_refusal=ceph_refusal,
         )
 
     async def _snapshot(self) -> HaSnapshot:

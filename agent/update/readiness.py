@@ -48,6 +48,9 @@ class ClusterFacts:
     in_maintenance: bool = False
     # Why HA could not recover this node's guests elsewhere.
     capacity_problem: str = ""
+    # If the node has Ceph daemons: what Ceph has yet to recover from, and why it cannot do without them.
+    ceph_recovery: str = ""
+    ceph_refusal: str = ""
 
     @property
     def needs_maintenance(self) -> bool:
@@ -86,6 +89,7 @@ def cluster_blockers(facts: ClusterFacts, options: Options) -> list[str]:
     """Return the reasons against any work on the node, since an upgrade can also break it."""
     found = [f"{name} is offline" for name in facts.offline]
     found += [f"no failover capacity: {facts.capacity_problem}"] if facts.capacity_problem else []
+    found += [f"Ceph has not recovered: {facts.ceph_recovery}"] if facts.ceph_recovery else []
     return [] if options.allow_degraded else [f"{one}; fix that, or use --allow-degraded" for one in found]
 
 
@@ -97,6 +101,8 @@ def reboot_blockers(facts: ClusterFacts, guests: Sequence[RunningGuest], options
             found.append(f"{loss}, which would stop all HA guests; add a witness, or set their HA state to ignored")
         elif not options.allow_degraded:
             found.append(f"{loss}; add a witness, or use --allow-degraded")
+    if facts.ceph_refusal and not options.allow_degraded:
+        found.append(f"Ceph would block guests ({facts.ceph_refusal}); add Ceph nodes, or use --allow-degraded")
     if facts.is_ha_disarmed and any(guest.is_ha for guest in guests):
         found.append("HA is disarmed, so it cannot move or stop its guests; run 'kvorum ha arm'")
     for guest in guests:

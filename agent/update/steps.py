@@ -117,12 +117,19 @@ class StepRun:
     async def _record(self, **fields: Any) -> None:
         self.plan = await self.store(self.plan, fields)
 
+    async def _facts(self) -> ClusterFacts:
+        """Return the cluster's facts once Ceph has recovered."""
+        facts = await self.node.facts()
+        if facts.ceph_recovery and not self.plan.options.allow_degraded:
+            raise Waiting(f"Ceph is recovering: {facts.ceph_recovery}")
+        return facts
+
     async def _refresh(self) -> Step:
         await self.node.refresh(self.plan.id)
         return Step.check
 
     async def _check(self) -> Step:
-        options, pending, facts = self.plan.options, await self.node.pending(), await self.node.facts()
+        options, pending, facts = self.plan.options, await self.node.pending(), await self._facts()
         blockers = readiness.package_blockers(pending.removed, options)
         blockers += readiness.network_blockers(pending.changed, facts, has_guests=bool(await self.node.running()))
         if blockers:
@@ -152,7 +159,7 @@ class StepRun:
         if self._has_rebooted:
             return Step.reboot
         await self._await_tasks(self._own.moved)
-        options, facts = self.plan.options, await self.node.facts()
+        options, facts = self.plan.options, await self._facts()
         guests = await self.node.forecast(facts, options)
         _refuse(readiness.cluster_blockers(facts, options) + readiness.reboot_blockers(facts, guests, options))
         if locked := [guest for guest in guests if guest.lock]:
@@ -184,7 +191,7 @@ class StepRun:
         if await self.node.system_state() != "stopping":
             if self.plan.state is State.cancelling and self._own.detail != _REBOOTING:
                 return Step.verify
-            options, facts = self.plan.options, await self.node.facts()
+            options, facts = self.plan.options, await self._facts()
             _refuse(readiness.cluster_blockers(facts, options) + readiness.reboot_blockers(facts, (), options))
             self._require_idle()
             if await self.node.running():

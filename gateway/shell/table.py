@@ -2,6 +2,7 @@
 
 from gateway.schema import Schema, flag, integer, many, text
 from gateway.shell import guest_steps, layouts, node_steps, steps
+from gateway.shell.ceph import PVECEPH
 from gateway.shell.guest_steps import CT, VM
 from gateway.shell.verb import Missing, Native, Program, Verb, missing
 from kvorum.ids import VMID_MAX, VMID_MIN
@@ -306,6 +307,7 @@ PROGRAMS = {
     "pveum": Program(_PVEUM, _PVEUM_ALIASES),
     "pvecm": Program(_PVECM),
     "ha-manager": Program(_HA_MANAGER, {name: f"crm-command {name}" for name in ("migrate", "relocate")}),
+    "pveceph": PVECEPH,
     "pvenode": Program(_PVENODE),
     "pvesr": Program(_PVESR),
     "pve-firewall": Program(_PVE_FIREWALL),

@@ -14,6 +14,7 @@ from ha import lrm
 from ha.detached_thread import run_detached
 from ha.keeper.processes import GuardedGuest, GuestProcesses, IncompleteScan, scan
 from ha.lease_state import ORDER_KEY
+from kvorum._internal.ceph import NOT_RESPONDING
 from kvorum.config.start_timeout import BASE_S, start_timeout_s
 from kvorum.errors import KvorumError, Refused, Timeout
 from kvorum.ids import guest_resource, node_resource, parse_sid
@@ -36,6 +37,8 @@ KILL_S = 10.0
 SETTLE_POLL_S = 0.5
 # Log one error if a start is still pending after this long.
 HANG_S = 120.0
+# After a power loss, Ceph may need much longer than a start. A node that alone cannot reach it gives up after this.
+CEPH_WAIT_S = 1800.0
 # Task types that can start a guest on this node, mapped to the resource type.
 START_TASKS = {"qmstart": "vm", "vzstart": "ct", "qmreboot": "vm", "vzreboot": "ct"}
 # Far above the number of concurrent tasks, because an unlisted task would be treated as finished.
@@ -126,7 +129,7 @@ class LrmExecutor:
     async def _wait_for_start(self, upid: str, name: str) -> None:
         """Wait for a start task. The config is read only if the task is slow, so that a large VM gets its extra time."""
         try:
-            await self._wait(upid, START_S)
+            await self._wait_past_ceph(upid)
         except grpc.aio.AioRpcError as error:
             if error.code() is not grpc.StatusCode.DEADLINE_EXCEEDED:
                 raise
@@ -134,6 +137,22 @@ class LrmExecutor:
             if (extra_s := start_timeout_s(answer.guest.config) - BASE_S) < 1:
                 raise
             await self._wait(upid, extra_s)
+
+    async def _wait_past_ceph(self, upid: str) -> None:
+        """Wait for a start task, without counting the time in which it waits for Ceph."""
+        was_waiting = False
+        for _ in range(int(CEPH_WAIT_S // START_S)):
+            try:
+                return await self._wait(upid, START_S)
+            except grpc.aio.AioRpcError as error:
+                if error.code() is not grpc.StatusCode.DEADLINE_EXCEEDED:
+                    raise
+                answer = await self._tasks.GetTask(task_pb2.GetTaskRequest(upid=upid), timeout=CALL_S, metadata=CALLER)
+                is_waiting = answer.task.phase.startswith(NOT_RESPONDING)
+                if not (is_waiting or was_waiting):
+                    raise
+                was_waiting = is_waiting
+        return await self._wait(upid, START_S)
 
     async def _look(self, sid: str) -> None:
         """Raise Refused if the guest is running here.

@@ -37,6 +37,7 @@ _SECTIONS = {
     "Storage": {
         "storage": "Configure storage and show its usage.",
         "disk": "Inspect, wipe and replace a node's disks.",
+        "ceph": "Set up and manage Ceph on the nodes.",
         "backup": "Back up and restore guests.",
         "replication": "Replicate ZFS volumes to other nodes.",
         "volume": "Manage disks, ISO images, templates and backups.",
@@ -94,7 +95,7 @@ _PACKAGES = {
 }
 _MODULES = {name: f"{package}.{name}" for package, names in _PACKAGES.items() for name in names.split()}
 _MODULES |= {"session": "access.logins", "import": "storages.imports", "metric-server": "monitoring.metric_server"}
-_MODULES |= {"disk": "storages._disk"}
+_MODULES |= {"ceph": "storages._ceph", "disk": "storages._disk"}
 
 EXIT_CODES = {
     "INVALID_INPUT": 2,

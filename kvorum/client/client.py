@@ -6,6 +6,7 @@ from types import TracebackType
 from kvorum.client.access import AccessApi
 from kvorum.client.acme import AcmeApi
 from kvorum.client.backups import BackupApi
+from kvorum.client.ceph import CephApi
 from kvorum.client.certificates import CertificateApi
 from kvorum.client.cluster import ClusterApi
 from kvorum.client.config import ConfigApi
@@ -77,6 +78,7 @@ class Client:
         self.replication = ReplicationApi(connection)
         self.snapshots = SnapshotApi(connection)
         self.storages = StorageApi(connection)
+        self.ceph = CephApi(connection)
         self.imports = ImportApi(connection)
         self.trash = TrashApi(connection)
         self.volumes = VolumeApi(connection)

@@ -68,6 +68,8 @@ def copy_into(disk, source, target):
 
 
 class Group:
+    has_witness = True
+
     def __init__(self, name, size=1, hardware=PLAIN_HARDWARE):
         self.directory = STATE / f"{name}-{SUITE}"
         self.hosts = [Host(self.directory, number, hardware) for number in range(1, size + 1)]
@@ -120,7 +122,10 @@ class Group:
         first.run(f"kvorum cluster init test --address {first.address}")
         for host in self.hosts[1:]:
             join = f"kvorum cluster join {first.address} - --address {host.address}"
-            host.run(join + " --witness" * (host.number == 3), first.run("kvorum --timeout 120 cluster token"))
+            host.run(
+                join + " --witness" * (host.number == 3 and self.has_witness),
+                first.run("kvorum --timeout 120 cluster token"),
+            )
         for host in self.hosts[:2]:
             host.upload(micro.build(), "/srv/micro.raw")
             host.upload(container.build(), "/var/lib/vz/template/cache/busybox.tar.gz")

@@ -30,8 +30,11 @@ PROGRAMS = {
     "btrfs-progs": "btrfs mkfs.btrfs",
     "busybox-static": "busybox",
     "bzip2": "bzip2",
-    "ceph-common": "ceph rbd",
+    "ceph-base": "crushtool",
+    "ceph-common": "ceph ceph-authtool rbd",
     "ceph-fuse": "ceph-fuse",
+    "ceph-mon": "ceph-mon",
+    "ceph-osd": "ceph-volume",
     "debconf": "debconf-set-selections",
     "dnsmasq-base": "dnsmasq",
     "e2fsprogs": "chattr dumpe2fs e2fsck mkfs.ext4 resize2fs tune2fs",
@@ -79,7 +82,14 @@ PROGRAMS = {
     "zstd": "zstd",
 }
 # These packages get the program from one that they depend on, or are virtual.
-INDIRECT = {"libvirt-daemon-system", "mail-transport-agent", "python3-apt", "qemu-system-x86", "systemd-sysv"}
+INDIRECT = {
+    "ceph-osd",
+    "libvirt-daemon-system",
+    "mail-transport-agent",
+    "python3-apt",
+    "qemu-system-x86",
+    "systemd-sysv",
+}
 # A word that only looks like a command, programs inside guests, our own, and dhcpcd, which is only stopped where it runs.
 NOT_NEEDED = {"backup", "cmd.exe", "dhcpcd", "init", "kvorum"}
 

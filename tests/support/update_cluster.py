@@ -67,6 +67,7 @@ class Node:
         self.is_broken, self.never_returns, self.fails_migrations, self.fails_shutdowns = False, False, False, False
         self.removed, self.problem, self.problem_after_boot, self.other_tasks = (), "", "", []
         self.package, self.kept, self.apt_does_nothing = "hello", (), False
+        self.ceph_recovery = ""
         self.unit, self.runs = None, Counter()
         self.restart_agent()
 
@@ -192,6 +193,7 @@ class Node:
             keeps_quorum=2 * sum(one.state != "off" for one in others) > len(others) + 1,
             ha_guests=sum(one.is_ha and one.is_running for one in self.cluster.guests.values()),
             in_maintenance=self.in_maintenance,
+            ceph_recovery=self.ceph_recovery,
         )
 
     async def running(self):

@@ -8,10 +8,12 @@ makes the decisions and its manager executes commands.
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from agent.ceph import if_managed
 from agent.context import AgentContext
 from agent.guests.inventory import Inventory
 from agent.ha import admission as ha_admission
@@ -29,7 +31,7 @@ from ha import what_if
 from ha.config.resources import sid_of
 from ha.slot.gossip import alive_members
 from kvorum.config import Section
-from kvorum.errors import ConfigError, InvalidInput, NotFound, Refused
+from kvorum.errors import ConfigError, InvalidInput, KvorumError, NotFound, Refused
 from kvorum.ids import NodeName, Sid, Vmid, node_resource, parse_sid
 from kvorum.node import Identity
 from kvorum.v1 import ha_pb2 as pb
@@ -45,7 +47,18 @@ def register(registry: Registry) -> None:
 
 
 def service_of(context: AgentContext) -> "HaService":
-    return HaService(context.store, context.require_identity, HungStarts(context).on)
+    return HaService(context.store, context.require_identity, HungStarts(context).on, partial(_ceph_notes, context))
+
+
+async def _ceph_notes(context: AgentContext, lost: Collection[str]) -> Sequence[str]:
+    if not (ceph := await if_managed(context)):
+        return ()
+    from agent.ceph import upkeep
+
+    try:
+        return await upkeep.if_lost(ceph, lost)
+    except KvorumError as error:
+        return [error.message]
 
 
 class HaService(ha_pb2_grpc.HaServiceServicer):
@@ -56,7 +69,9 @@ class HaService(ha_pb2_grpc.HaServiceServicer):
         store: "StoreClient",
         identity: Callable[[], Identity],
         hung_on: Callable[[str], Awaitable[Mapping[Vmid, float]]] = no_hung_starts,
+        storage_notes: Callable[[Collection[str]], Awaitable[Sequence[str]]] | None = None,
     ) -> None:
+        self._storage_notes = storage_notes
         self._client = store
         self._identity = identity
         self._hung_on = hung_on
@@ -250,6 +265,7 @@ class HaService(ha_pb2_grpc.HaServiceServicer):
             outcomes=[messages.outcome_message(outcome) for outcome in outcomes],
             starts_after_seconds=what_if.starts_after_s(snapshot.view, killed),
             unmanaged=unmanaged,
+            storage_notes=await self._storage_notes(killed) if self._storage_notes else (),
         )
 
     async def PlanHaMaintenance(

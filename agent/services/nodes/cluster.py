@@ -11,6 +11,8 @@ from google.protobuf import timestamp_pb2
 
 from agent.access.authn.setup import SetupTickets
 from agent.access.caller import current_caller
+from agent.ceph import if_managed
+from agent.context import AgentContext
 from agent.doctor.store_faults import LAGGING
 from agent.health.monitor import HealthMonitor
 from agent.membership import address, admission, bootstrap, join, leave, links, recovery, rename
@@ -37,7 +39,10 @@ USER_MAX = 64
 
 
 class ClusterService(cluster_pb2_grpc.ClusterServiceServicer):
-    def __init__(self, core: MembershipContext, setup: SetupTickets, health: HealthMonitor) -> None:
+    def __init__(
+        self, core: MembershipContext, setup: SetupTickets, health: HealthMonitor, context: AgentContext
+    ) -> None:
+        self._context = context
         self._health = health
         self._core = core
         self._setup = setup
@@ -93,17 +98,29 @@ class ClusterService(cluster_pb2_grpc.ClusterServiceServicer):
         )
 
     async def LeaveCluster(self, request: pb.LeaveClusterRequest, context: object) -> pb.LeaveClusterResponse:
+        if not request.force:
+            await self._require_no_ceph(self._core.require_identity().name, "remove")
         return await leave.leave_cluster(self._core, force=request.force)
 
     async def RemoveNode(self, request: pb.RemoveNodeRequest, context: object) -> pb.RemoveNodeResponse:
         name = parse_node_resource(request.name, field="name")
+        # A leaving node has checked this itself.
+        if not request.force and not current_caller().is_node:
+            await self._require_no_ceph(name, "remove")
         await leave.remove_node(self._core, name=name, force=request.force, caller=current_caller())
         return pb.RemoveNodeResponse()
 
     async def RenameNode(self, request: pb.RenameNodeRequest, context: object) -> pb.RenameNodeResponse:
         name = parse_node_resource(request.name, field="name")
+        await self._require_no_ceph(name, "rename")
         await rename.rename_node(self._core, name=name, new_name=request.new_name, author=current_caller().author)
         return pb.RenameNodeResponse()
+
+    async def _require_no_ceph(self, node: str, verb: str) -> None:
+        if ceph := await if_managed(self._context):
+            from agent.ceph import upkeep
+
+            await upkeep.require_no_daemons(ceph, node, verb)
 
     async def SetNodeAddress(self, request: pb.SetNodeAddressRequest, context: object) -> pb.SetNodeAddressResponse:
         name = parse_node_resource(request.name, field="name")
@@ -258,5 +275,5 @@ def parse_user_field(text: str) -> str:
 
 
 def register(registry: Registry) -> None:
-    service = ClusterService(registry.core, registry.access.setup, registry.health)
+    service = ClusterService(registry.core, registry.access.setup, registry.health, registry.context)
     cluster_pb2_grpc.add_ClusterServiceServicer_to_server(service, registry.server)

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from agent.access.caller import current_caller
+from agent.ceph import if_managed
 from agent.context import AgentContext
 from agent.doctor.checks import Check
 from agent.doctor.report import diagnose
@@ -185,6 +186,10 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             return await self._forwarding.call(node, request)
         if not await asyncio.to_thread(self._systemd.is_dir):
             raise Unsupported(f"cannot shut down {named}: it does not run systemd", remedy="shut it down manually")
+        if request.reboot and (ceph := await if_managed(self._context)):
+            from agent.ceph import upkeep
+
+            await upkeep.before_reboot(ceph)
         verb = "reboot" if request.reboot else "poweroff"
         log.warning("%s requested a %s of this node", current_caller().author, verb)
         # This only starts the shutdown. kvorum-ha then has its unit's stop timeout to handle the guests.

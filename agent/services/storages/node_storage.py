@@ -10,6 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from agent.ceph import managed
 from agent.datacenter import disk_upkeep
 from agent.datacenter.disk_storage import check_setup, set_up
 from agent.guests.volume_access import orphaned_volumes
@@ -94,11 +95,18 @@ class NodeStorageService(NodeRpcService, rpc.NodeStorageServiceServicer):
     @on_node
     async def WipeDisk(self, request: pb.WipeDiskRequest, context: Any) -> pb.WipeDiskResponse:
         disk = await host_disks.find_disk(request.disk)
+        await self._require_no_osd(disk.path)
         await disk_upkeep.check_wipe(self._host, disk)
         task = self.start_task(
             "wipedisk", Path(disk.path).name, lambda handle: disk_upkeep.wipe(self._host, handle, disk)
         )
         return pb.WipeDiskResponse(task=task)
+
+    async def _require_no_osd(self, name: str) -> None:
+        if ceph := await managed(self._context):
+            from agent.ceph import host
+
+            await host.require_no_osd(ceph, name)
 
     @idempotent
     @on_node
@@ -107,6 +115,8 @@ class NodeStorageService(NodeRpcService, rpc.NodeStorageServiceServicer):
             request.type, request.name, request.volume_group, request.cleanup_config, request.cleanup_disks
         )
         await disk_upkeep.check_removal(self._host, removal)
+        if request.type == "lvm":
+            await self._require_no_osd(request.name)
         kind = "dirremove" if request.type == "directory" else f"{request.type}remove"
         subject = subject_of("-".join(filter(None, (request.volume_group, request.name))))
         task = self.start_task(kind, subject, lambda handle: disk_upkeep.remove_pool(self._host, handle, removal))

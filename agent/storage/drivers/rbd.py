@@ -14,8 +14,9 @@ from agent.storage.ceph import CephClient, split_address
 from agent.storage.driver import Clones, Renames, Snapshots, Status, StorageDriver, StorageType, VolumeInfo
 from agent.storage.naming import owner_of_name
 from agent.storage.sources import BlockSource, NetworkSource, Source
+from kvorum._internal.ceph import NOT_RESPONDING
 from kvorum.config.options.storage import setting
-from kvorum.errors import CommandFailed, Refused, Unreachable
+from kvorum.errors import CommandFailed, Refused, Timeout, Unreachable
 from kvorum.ids import Vmid
 
 from .pool import BASE_SNAPSHOT, BULK_TIMEOUT_S, COMMAND_TIMEOUT_S, PoolStorage, own_name, round_up
@@ -78,7 +79,14 @@ class RbdStorage(PoolStorage, Snapshots, Clones, Renames):
         return [name for name in await self._query("ls", self._pool) if owner_of_name(name) == vmid]
 
     async def describe(self, name: str) -> VolumeInfo:
-        row = await self._query("info", self._image(name))
+        try:
+            row = await self._query("info", self._image(name))
+        except (CommandFailed, Timeout) as error:
+            # rbd gives up on monitors without a quorum, but waits for data that is unavailable.
+            if isinstance(error, CommandFailed) and "timed out" not in error.details.get("stderr", ""):
+                raise
+            remedy = "check that Ceph's monitors and OSDs run, and that this node reaches them"
+            raise Unreachable(f"{NOT_RESPONDING} for storage {self.options.id}", remedy=remedy) from error
         if row is None:
             raise self.missing(name)
         return self._described(own_name(name), row)

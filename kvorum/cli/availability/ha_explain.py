@@ -142,6 +142,8 @@ def _print_outcomes(answer: "pb.SimulateHaResponse", names: str) -> None:
             click.echo(f"the guests start about {answer.starts_after_seconds:.0f} s after the failure of {names}")
     else:
         click.echo(f"no HA guest is on {names}")
+    for note in answer.storage_notes:
+        click.echo(note)
     if answer.unmanaged:
         click.echo(f"not managed by HA, so they stay down: {', '.join(answer.unmanaged)}", err=True)
 

@@ -16,7 +16,7 @@ from kvorum.node import MOUNT
 # Where Proxmox VE has each command. Tools that log in over SSH call these paths.
 _DIRECTORIES = {
     **dict.fromkeys(("ha-manager", "pct", "pve-firewall", "pvesm", "pveum", "qm", "qmrestore"), "usr/sbin"),
-    **dict.fromkeys(("pveam", "pvecm", "pvenode", "pvesh", "pvesr", "pveversion", "vzdump"), "usr/bin"),
+    **dict.fromkeys(("pveam", "pveceph", "pvecm", "pvenode", "pvesh", "pvesr", "pveversion", "vzdump"), "usr/bin"),
 }
 PROGRAMS = frozenset(_DIRECTORIES)
 
@@ -30,9 +30,9 @@ PROGRAMS = frozenset(_DIRECTORIES)
 def aliases(directory: Path | None, system: bool, root: Path, remove: bool) -> None:
     """Install aliases for Proxmox VE commands.
 
-    Creates the symlinks qm, qmrestore, pct, pvesm, pveum, pveam, pvesh, pvecm, pvenode, pvesr, pve-firewall,
-    ha-manager, vzdump and pveversion, in DIRECTORY or at their usual paths. Nothing is created if another file has one
-    of the names.
+    Creates the symlinks qm, qmrestore, pct, pvesm, pveum, pveam, pvesh, pvecm, pveceph, pvenode, pvesr,
+    pve-firewall, ha-manager, vzdump and pveversion, in DIRECTORY or at their usual paths. Nothing is created if another
+    file has one of the names.
 
     \b
     Examples:

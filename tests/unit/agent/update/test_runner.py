@@ -266,3 +266,14 @@ async def test_restored_plan_does_not_continue_by_itself():
     cluster.now += 7 * 86400
     assert "has not advanced for a day" in (await cluster.run()).error
     assert not cluster.nodes["n1"].runs
+
+
+async def test_next_node_waits_for_cephs_recovery():
+    cluster = Cluster(3, two_vms())
+    cluster.nodes["n2"].ceph_recovery = "1 osds down"
+    await cluster.start(timeout_s=600)
+    assert (await cluster.run()).error.endswith("timed out after 600 s: Ceph is recovering: 1 osds down")
+    assert cluster.boots == [1, 0, 0]
+    cluster.nodes["n2"].ceph_recovery = ""
+    await cluster.operate(transitions.resume)
+    assert (await cluster.run()).state is State.finished

@@ -119,7 +119,7 @@ def test_system_links_are_made_and_removed_without_touching_other_files(tmp_path
     (tmp_path / "etc/pve").rmdir()
     assert aliases().exit_code == aliases().exit_code == 0
     assert links() >= {"etc/pve", "usr/sbin/qm", "usr/sbin/pvesm", "usr/bin/pvesh", "usr/bin/pveversion"}
-    assert len(links()) == 15 and (tmp_path / "etc/pve").readlink() == Path("/etc/kvorum")
+    assert len(links()) == 16 and (tmp_path / "etc/pve").readlink() == Path("/etc/kvorum")
     (tmp_path / "usr/sbin/qm").unlink()
     (tmp_path / "usr/sbin/qm").symlink_to("/opt/their-qm")
     assert "usr/sbin/qm already exists" in str(aliases().exception)
