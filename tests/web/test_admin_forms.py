@@ -213,8 +213,9 @@ def test_realms(ui, api):
     }
     ui.go("datacenter/realms")
     for name, values in realms.items():
-        ui.add("Add realm", {"Name": name, **values})
-        ui.edit(re.compile(f"^{name}"), {"Comment": "Staff"})
+        unchecked = {"Test the connection before saving": False}
+        ui.add("Add realm", {"Name": name, **values, **unchecked})
+        ui.edit(re.compile(f"^{name}"), {"Comment": "Staff", **unchecked})
         has(api.access.domains(name).get(), type=values["Type"], comment="Staff")
         remove(ui, re.compile(f"^{name}"))
 
@@ -234,7 +235,7 @@ def test_notifications_mappings_and_node_notes(ui, api):
         ui.edit(name, {"Comment": "On call"})
         has(notifications.endpoints(kind.lower())(name).get(), comment="On call", disable=1)
     ui.add("Add matcher", {"Name": "urgent", "Targets": ["to-smtp"], "Severities": ["error"]})
-    ui.edit("urgent", {"Targets": ["to-gotify"], "Severities": ["warning"], "Fields": "exact:type=fencing"})
+    ui.edit("urgent", {"Targets": ["to-gotify"], "Severities": ["warning"], "Message types": ["Fencing and recovery"]})
     matcher = notifications.matchers("urgent").get()
     has(matcher, target=["to-smtp", "to-gotify"], **{"match-field": ["exact:type=fencing"]})
     assert ",".join(matcher["match-severity"]) == "error,warning"

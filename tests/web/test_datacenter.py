@@ -46,10 +46,12 @@ def test_a_restic_storage_is_added_and_edited(ui, api, client):
 def test_webhook_text_survives_its_base64_encoding(ui, api):
     ui.go("datacenter/notifications")
     ui.menu("Add target", "Webhook")
+    unchecked = {"Send a test notification before saving": False}
+    ui.fill({**unchecked, "Send all warnings and errors to this target": False})
     ui.submit({"Name": "chat", "URL": "http://127.0.0.1/hook", "Headers": "X-Room: a:b", "Body": "→ {{ title }}"})
     ui.row_action("chat", "Edit")
     expect(ui.field("Headers")).to_have_value("X-Room: a:b")
-    ui.submit({"Headers": ""})
+    ui.submit({"Headers": "", **unchecked})
     stored = api.cluster.notifications.endpoints.webhook("chat").get()
     assert base64.b64decode(stored["body"]).decode() == "→ {{ title }}"
     assert not stored.get("header")

@@ -72,7 +72,7 @@ def test_a_removal_either_has_a_dry_run_or_rejects_the_parameter(api):
     removals = [one for one in OPERATIONS if one.method == "DELETE"]
     assert {one.rpc.partition("/")[2] for one in removals if "dry-run" in one.parameters} == METHODS
     assert not [one.path for one in removals if one.is_open and "dry-run" not in one.parameters]
-    with pytest.raises(ResourceException, match="400.*dry-run"):
+    with pytest.raises(ResourceException, match=r"400.*dry-run"):
         api.nodes("n1").network.delete(**{"dry-run": 1})
 
 

@@ -91,7 +91,7 @@ export async function send<T = unknown>({ method, path, params }: ApiRequest): P
     const fields = Object.entries<string>(body.errors ?? {}).map(([name, text]) => [name, plainText(text)]);
     throw new ApiError(body.message, body.status ?? response.status, Object.fromEntries(fields));
   }
-  if (method === "GET") return body.data;
+  if (method === "GET" || (method === "DELETE" && params?.["dry-run"])) return body.data;
   invalidate();
   await reloadDigests();
   return body.data;
@@ -99,4 +99,14 @@ export async function send<T = unknown>({ method, path, params }: ApiRequest): P
 
 export function get<T>(path: string, params?: Params): Promise<T> {
   return send<T>({ method: "GET", path, params });
+}
+
+/** Return why the server would refuse a removal. Nothing changes: a route without dry runs rejects the parameter. */
+export async function refusalOf({ path, params }: ApiRequest): Promise<string | undefined> {
+  try {
+    await send(del(path, { ...params, "dry-run": 1 }));
+  } catch (error) {
+    if (!(error instanceof ApiError) || !error.status || "dry-run" in error.fields) return;
+    return Object.values(error.fields).join("\n") || error.message;
+  }
 }

@@ -115,8 +115,9 @@ function FormDialog<Response>({ form, loaded, close }: { form: Form<Response>; l
             ))}
           </div>
           {!isTaskRunning && step === REVIEW_STEP && form.review?.(state.submitted)}
-          {!isTaskRunning && form.preview?.(state.submitted)}
+          {!isTaskRunning && form.preview?.(state.submitted, state.initial)}
           {!busy && state.blocked && <Notice tone="warning">{state.blocked}</Notice>}
+          {state.isAsking && <span aria-busy="true" hidden />}
           {upid && <TaskView key={upid} upid={upid} />}
           {command && (
             <details class="cli">

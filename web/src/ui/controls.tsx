@@ -64,7 +64,7 @@ export function Select(props: ControlProps) {
       onChange={(event) => onChange(event.currentTarget.value)}
     >
       {!(field.required && text) && (
-        <option value="">{field.placeholder ?? (field.required ? t`None available` : t`Default`)}</option>
+        <option value="">{field.placeholder ?? (field.required ? t`None available` : t`Not set`)}</option>
       )}
       <Options choices={including(choices, [text])} />
     </select>

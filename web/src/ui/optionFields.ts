@@ -15,6 +15,9 @@ export interface OptionDefinition {
   minimum?: number;
   maximum?: number;
   choices: string[];
+  pattern: string;
+  /** Describes a valid value, after the word "use". */
+  hint: string;
   separator: string;
   default_key: string;
   properties: OptionDefinition[];
@@ -36,6 +39,18 @@ function inputType({ name, type, choices, separator, secret, multiline }: Option
   return separator && choices.length ? "multiselect" : undefined;
 }
 
+export function patternError({ pattern, hint }: Partial<OptionDefinition>, value: unknown) {
+  return Boolean(pattern && hint) && !new RegExp(`^(?:${pattern})$`).test(String(value)) && t`Use ${hint}.`;
+}
+
+function hintOf({ label, description }: OptionDefinition, type: Field["type"]): string | undefined {
+  // The description of a retention starts with its syntax, which the control hides.
+  if (type === "retention") return description.match(/Default:.*/)?.[0];
+  // "Back up all guests." adds nothing to the label "All guests".
+  const rest = description.toLowerCase().replace(label.toLowerCase(), "");
+  return rest.length < description.length && (rest.match(/\w+/g)?.length ?? 0) < 3 ? undefined : description;
+}
+
 export function optionField(option: OptionDefinition): Field {
   const { name, label, choices, secret, required, advanced } = option;
   const type = inputType(option);
@@ -46,8 +61,8 @@ export function optionField(option: OptionDefinition): Field {
     secret,
     required,
     advanced,
-    // The description of a retention starts with its syntax, which the control hides.
-    hint: type === "retention" ? option.description.match(/Default:.*/)?.[0] : option.description,
+    hint: hintOf(option, type),
+    validate: (value) => !option.separator && patternError(option, value),
     decimal: option.type === "number",
     createOnly: option.fixed,
     options: choices.length ? choices : undefined,

@@ -2,9 +2,10 @@
 
 import type { ComponentChildren } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
-import { ApiError, type ApiRequest, errorText, reloadDigests, send } from "@/api";
+import { ApiError, type ApiRequest, errorText, refusalOf, reloadDigests, send, useQuery } from "@/api";
 import { t } from "@/lib/i18n";
 import { formatProperties } from "@/lib/properties";
+import { noQuorum } from "@/state/availability";
 import { isUpid } from "@/state/tasks";
 import { changedValues, type Field, isBlank, submittedValues, type Values } from "./fields";
 import { reportTask } from "./tasks";
@@ -20,7 +21,7 @@ export interface Form<Response = unknown> {
   /** Text above the fields. For a destructive action, say what will be lost. */
   intro?: ComponentChildren;
   /** Content below the fields, such as the result of a preflight check. */
-  preview?: (values: Values) => ComponentChildren;
+  preview?: (values: Values, initial: Values) => ComponentChildren;
   submitLabel?: string;
   danger?: boolean | ((values: Values) => boolean);
   /** Return the reason why the server would refuse these values. The form then cannot be submitted. */
@@ -65,6 +66,17 @@ function doneText<Response>({ done, onDone, title, submitLabel }: Form<Response>
   return done ?? (!onDone && `${title}: ${submitLabel ? "done" : "saved"}`);
 }
 
+/** Routes that write the cluster's configuration. Those below `/cluster/config` include the ways to regain a quorum. */
+const NEEDS_QUORUM = /^\/(access\/(?!ticket)|cluster\/(?!config|bulk-action)|pools|storage)/;
+
+/** Ask the server whether it would refuse a request, as far as that is possible without making the change. */
+function useRefusal(request?: ApiRequest) {
+  const key = request?.method === "DELETE" ? JSON.stringify(request) : null;
+  const answer = useQuery(key, async () => (request && (await refusalOf(request))) ?? "", { pollMs: 10_000 });
+  const lacksQuorum = request && request.method !== "GET" && NEEDS_QUORUM.test(request.path) && noQuorum();
+  return { reason: lacksQuorum || answer.data, isAsking: Boolean(key) && answer.data === undefined };
+}
+
 export function useForm<Response>(form: Form<Response>, loaded: Values, close: () => void) {
   const [initial, setInitial] = useState(() => withDefaults(form.fields, loaded));
   const [values, setValues] = useState(initial);
@@ -95,7 +107,8 @@ export function useForm<Response>(form: Form<Response>, loaded: Values, close: (
   const submitted = submittedValues(fields, values);
   const request = form.request?.(submitted, initial);
 
-  const blocked = !nextStep && form.blocked?.(submitted);
+  const refusal = useRefusal(busy ? undefined : request);
+  const blocked = !nextStep && (form.blocked?.(submitted) || refusal.reason);
 
   function change(field: Field, value: unknown, byUser = true) {
     if (byUser && !isBlank(value)) edited.add(field.name);
@@ -188,6 +201,8 @@ export function useForm<Response>(form: Form<Response>, loaded: Values, close: (
     nextStep,
     goTo,
     blocked,
+    isAsking: refusal.isAsking,
+    initial,
     edited,
     problems,
     isDirty: touched && Object.keys(changedValues(values, initial)).length > 0,

@@ -2,21 +2,16 @@ import { Pencil } from "lucide-preact";
 import { put, type Row, useApi } from "@/api";
 import { bytes } from "@/lib/format";
 import { t } from "@/lib/i18n";
+import { GIB, MIB, QUOTA_RESOURCES } from "@/pages/guest/QuotaLeft";
 import { needs } from "@/state";
 import { Button, Card, Loaded, Notice, openForm, Stat, updateParams } from "@/ui";
 
 type Quota = Row<"/cluster/quotas">;
 
-const MIB = 2 ** 20;
-const sizeSetting = (size: number) => (size % (1024 * MIB) ? `${size / MIB}M` : `${size / (1024 * MIB)}G`);
-const COUNT = { format: String, setting: String, hint: undefined };
-const SIZE = { format: bytes, setting: sizeSetting, hint: t`A size with M, G or T, such as 64G.` };
-const RESOURCES = [
-  { name: "guests", label: t`Guests`, ...COUNT },
-  { name: "vcpus", label: t`vCPUs`, ...COUNT },
-  { name: "memory", label: t`Memory`, ...SIZE },
-  { name: "disk", label: t`Disk space`, ...SIZE },
-] as const;
+const sizeSetting = (size: number) => (size % GIB ? `${size / MIB}M` : `${size / GIB}G`);
+const COUNT = { setting: String, hint: undefined };
+const SIZE = { setting: sizeSetting, hint: t`A size with M, G or T, such as 64G.` };
+const RESOURCES = QUOTA_RESOURCES.map((resource) => ({ ...resource, ...(resource.format === bytes ? SIZE : COUNT) }));
 
 function editQuota({ poolid, limits }: Quota) {
   const initial = Object.fromEntries(

@@ -2,7 +2,7 @@ import { post, type Row, url } from "@/api";
 import { splitList } from "@/lib/format";
 import { c, t } from "@/lib/i18n";
 import { can, needs } from "@/state";
-import { CrudTable, type Field, labelled, openForm } from "@/ui";
+import { CrudTable, type Field, labelled, openForm, updateParams } from "@/ui";
 import { needsToSync, REMOVALS, RealmSyncJobs, SCOPES } from "./RealmSyncJobs";
 
 const ADDABLE = { ldap: "LDAP", ad: t`Active Directory`, openid: t`OpenID Connect` };
@@ -61,6 +61,9 @@ const FIELDS: Field[] = [
       { name: "autocreate", label: t`Create users at their first login`, type: "checkbox" },
     ],
   ),
+  ...only(Object.keys(ADDABLE), [
+    { name: "check-connection", label: t`Test the connection before saving`, type: "checkbox", default: 1 },
+  ]),
   { name: "comment", label: t`Comment` },
   { name: "default", label: t`Preselect on the login page`, type: "checkbox" },
 ];
@@ -99,6 +102,10 @@ export default function Realms() {
         idKey="realm"
         disabled={needs("/access/realm", "Realm.Allocate")}
         fields={FIELDS}
+        toUpdate={({ "check-connection": check, ...values }, initial) => ({
+          ...updateParams(values, initial),
+          "check-connection": check,
+        })}
         referredAs="realm"
         removal={({ realm }) =>
           t`Users of ${realm} can no longer log in, and any sync jobs for it fail until they are removed.`

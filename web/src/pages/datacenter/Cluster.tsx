@@ -3,7 +3,7 @@ import { post, type Result, useApi } from "@/api";
 import { shellCommand } from "@/lib/cli";
 import { dateTime } from "@/lib/format";
 import { jt, msgid, plural, t } from "@/lib/i18n";
-import { can, link, needsRoot } from "@/state";
+import { can, link, needsRoot, noQuorum } from "@/state";
 import { Badge, Button, Card, Copyable, Facts, labelled, Notice, openForm, Status, showDialog, Table } from "@/ui";
 import { ClusterLinks } from "./ClusterLinks";
 import { memberActions } from "./members";
@@ -99,7 +99,7 @@ export default function Cluster() {
             label={t`Add node`}
             icon={Plus}
             primary
-            disabled={needsRoot()}
+            disabled={needsRoot() || noQuorum()}
             run={() => addNode(members?.find(({ local }) => local)?.ip)}
           />
         }

@@ -1,7 +1,7 @@
 import { Plus } from "lucide-preact";
 import { del, put, type Row, useApi } from "@/api";
 import { t } from "@/lib/i18n";
-import { needsRoot } from "@/state";
+import { needsRoot, noQuorum, onlineNodes } from "@/state";
 import { Badge, Button, confirmAction, type Field, openForm, Status, Table } from "@/ui";
 
 type Link = Row<"/cluster/config/links">;
@@ -22,6 +22,10 @@ function editLink(number: number, rows: Link[]) {
     title: current.length ? t`Edit link ${number}` : t`Add link ${number}`,
     intro: number ? t`Each address must already be configured on its node.` : undefined,
     fields,
+    blocked: (values) =>
+      !current.length &&
+      !nodes.some((node) => values[`node-${node}`]) &&
+      t`Enter the address of each node on this link.`,
     initial: {
       priority: current[0]?.priority ?? 0,
       ...Object.fromEntries(current.map(({ node, address }) => [`node-${node}`, address])),
@@ -38,7 +42,10 @@ export function ClusterLinks() {
   const query = useApi<Link[]>(PATH, undefined, { pollMs: 5000 });
   const rows = query.data ?? [];
   const free = NUMBERS.find((number) => rows.every(({ link }) => link !== number));
-  const disabled = needsRoot();
+  const disabled = needsRoot() || noQuorum();
+  // A link is only known to work when a peer answers on it.
+  const isAlone = (link: number, node: string) =>
+    onlineNodes.value.includes(node) && !rows.some((row) => row.link === link && row.state === "up");
   const remove = (label: string, title: string, link: number, nodes?: string) => ({
     label,
     disabled: disabled || (link === 0 && t`Link 0 cannot be removed`),
@@ -71,9 +78,13 @@ export function ClusterLinks() {
         {
           title: t`Status`,
           value: "state",
-          render: ({ state, active }) => (
+          render: ({ link, node, state, active }) => (
             <span class="inline">
-              {state !== "unknown" && <Status value={state === "up" ? "online" : "offline"} />}
+              {state === "down" && isAlone(link, node) ? (
+                <Badge tone="warning">{t`No peer reachable`}</Badge>
+              ) : (
+                state !== "unknown" && <Status value={state === "up" ? "online" : "offline"} />
+              )}
               {active === 1 && <Badge tone="info">{t`In use`}</Badge>}
             </span>
           ),

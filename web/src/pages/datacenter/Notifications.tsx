@@ -1,11 +1,12 @@
 import { Plus } from "lucide-preact";
-import { del, get, type Params, post, put, type Row, send, url, useApi } from "@/api";
-import { splitList } from "@/lib/format";
+import { del, errorText, get, type Params, post, put, type Row, send, url, useApi } from "@/api";
+import { capitalize, splitList } from "@/lib/format";
 import { c, t } from "@/lib/i18n";
 import { parseProperties } from "@/lib/properties";
 import { needs } from "@/state";
 import {
   type Action,
+  Badge,
   type Column,
   CrudTable,
   confirmAction,
@@ -30,6 +31,19 @@ const COMMON: Field[] = [
   { name: "comment", label: t`Comment`, wide: true },
   { name: "disable", label: t`Disabled`, type: "checkbox" },
 ];
+const CHECK: Field = {
+  name: "check-connection",
+  when: ({ disable }) => !disable,
+  label: t`Send a test notification before saving`,
+  type: "checkbox",
+};
+const ROUTE: Field = {
+  name: "route",
+  when: ({ disable }) => !disable,
+  label: t`Send all warnings and errors to this target`,
+  type: "checkbox",
+  default: 1,
+};
 const MAIL: Field[] = [
   { name: "from-address", label: t`Sender address` },
   { name: "mailto", label: t`Recipient addresses`, type: "lines", hint: t`One per line.` },
@@ -48,6 +62,7 @@ const TYPES: Record<string, { label: string; fields: Field[] }> = {
       {
         name: "mode",
         label: t`Encryption`,
+        placeholder: t`Default (${"TLS"})`,
         options: labelled({ tls: "TLS", starttls: "STARTTLS", insecure: t`None` }),
       },
       { name: "port", label: t`Port`, type: "number" },
@@ -86,17 +101,82 @@ const TYPES: Record<string, { label: string; fields: Field[] }> = {
     ],
   },
 };
+const MESSAGE_TYPES: Record<string, string> = {
+  task: t`Failed tasks`,
+  node: t`Nodes and links`,
+  fencing: t`Fencing and recovery`,
+  store: t`Config store`,
+  update: t`Cluster updates`,
+  health: t`Health problems`,
+  "package-updates": t`Available updates`,
+  replication: t`Replication`,
+  vzdump: t`Backups`,
+};
+const TYPE_RULE = "exact:type=";
+const lines = (value: unknown) => ((value ?? []) as string[]).filter(Boolean);
+
+async function typeOptions() {
+  const known = await get<Row<"/cluster/notifications/matcher-field-values">[]>(`${ROOT}/matcher-field-values`);
+  return known
+    .filter(({ field, value }) => field === "type" && value !== "test")
+    .map(({ value }) => ({ value, label: MESSAGE_TYPES[value] ?? value }));
+}
+
+function FieldPicker({ add }: { add: (name: string) => void }) {
+  const { data = [] } = useApi<Row<"/cluster/notifications/matcher-fields">[]>(`${ROOT}/matcher-fields`);
+  const actions = data.filter(({ name }) => name !== "type").map(({ name }) => ({ label: name, run: () => add(name) }));
+  return <Menu label={t`Add a condition`} icon={Plus} actions={actions} />;
+}
+
+/** Move a matcher's first rule about message types to a field of its own. */
+function splitTypes(values: Values): Values {
+  const rules = lines(values["match-field"]);
+  const rule = rules.find((one) => one.startsWith(TYPE_RULE));
+  return { ...values, types: rule?.slice(TYPE_RULE.length), "match-field": rules.filter((one) => one !== rule) };
+}
+
+const joinTypes = ({ types, ...values }: Values): Values => ({
+  ...values,
+  "match-field": lines([types && TYPE_RULE + types, ...lines(values["match-field"])]),
+});
+
 const MATCHER_FIELDS: Field[] = [
   NAME,
-  { name: "mode", label: t`Match`, options: labelled({ all: t`All conditions`, any: t`Any condition` }) },
-  { name: "target", label: t`Targets`, type: "multiselect", options: listOptions(`${ROOT}/targets`, "name") },
+  {
+    name: "mode",
+    label: t`Match`,
+    placeholder: t`Default (all conditions)`,
+    options: labelled({ all: t`All conditions`, any: t`Any condition` }),
+  },
+  {
+    name: "target",
+    label: t`Targets`,
+    type: "multiselect",
+    required: true,
+    options: listOptions(`${ROOT}/targets`, "name"),
+  },
   {
     name: "match-severity",
     label: t`Severities`,
     type: "multiselect",
     options: ["info", "notice", "warning", "error"],
   },
-  { name: "match-field", label: t`Fields`, type: "lines", hint: t`One per line, such as exact:type=fencing.` },
+  {
+    name: "types",
+    label: t`Message types`,
+    type: "multiselect",
+    options: typeOptions,
+    hint: t`None selected means all.`,
+  },
+  {
+    name: "match-field",
+    label: t`Other conditions`,
+    type: "lines",
+    hint: t`One per line, as exact:FIELD=VALUE or regex:FIELD=PATTERN.`,
+    note: (values, set) => (
+      <FieldPicker add={(name) => set("match-field", [...lines(values["match-field"]), `exact:${name}=`])} />
+    ),
+  },
   {
     name: "match-calendar",
     label: t`Times`,
@@ -107,8 +187,19 @@ const MATCHER_FIELDS: Field[] = [
   { name: "invert-match", label: t`Invert the match`, type: "checkbox", advanced: true },
   ...COMMON,
 ];
-const STATE_COLUMNS: Column<{ disable?: number; comment?: string }>[] = [
-  { title: t`Status`, render: ({ disable }) => <Status value={disable ? "disabled" : "enabled"} />, secondary: true },
+const STATE_COLUMNS: Column<{ disable?: number; comment?: string; warnings?: string[] }>[] = [
+  {
+    title: t`Status`,
+    wrap: true,
+    render: ({ disable, warnings }) =>
+      warnings ? (
+        <>
+          <Badge tone="warning">{t`Check`}</Badge> {capitalize(warnings.join(". "))}.
+        </>
+      ) : (
+        <Status value={disable ? "disabled" : "enabled"} />
+      ),
+  },
   { title: t`Comment`, value: "comment", secondary: true, wrap: true },
 ];
 
@@ -148,13 +239,24 @@ function toParams(values: Values): Params {
 
 const toUpdate = (values: Values, initial: Values) => toParams(updateParams(values, initial));
 
-function addTarget(type: string) {
+async function addTarget(type: string) {
   const { label, fields } = TYPES[type];
+  const isFirst = !(await get<unknown[]>(`${ROOT}/matchers`)).length;
+  const request = ({ route: _route, ...values }: Values) => post(`${ROOT}/endpoints/${type}`, toParams(values));
   return openForm({
     title: t`Add ${label} target`,
     submitLabel: t`Add`,
-    fields: [NAME, ...fields, ...COMMON],
-    request: (values) => post(`${ROOT}/endpoints/${type}`, toParams(values)),
+    fields: [NAME, ...fields, ...COMMON, { ...CHECK, default: 1 }, { ...ROUTE, default: Number(isFirst) }],
+    request,
+    submit: async (values) => {
+      await send(request(values));
+      if (!values.route) return;
+      const name = `${String(values.name).slice(0, 55)}-problems`;
+      const matcher = { name, target: values.name, "match-severity": "warning,error" };
+      await send(post(`${ROOT}/matchers`, matcher)).catch((error) =>
+        toast(t`The target was added, but not its matcher: ${errorText(error)}`, "error"),
+      );
+    },
   });
 }
 
@@ -163,7 +265,11 @@ function targetActions({ name, type }: Target, disabled?: string): Action[] {
   const edit = () =>
     openForm({
       title: t`Edit target ${name}`,
-      fields: [...TYPES[type].fields, ...COMMON],
+      fields: [
+        ...TYPES[type].fields.map((field) => ({ ...field, suggest: () => ({ [CHECK.name]: 1 }) })),
+        ...COMMON,
+        CHECK,
+      ],
       load: async () => convertWebhook(await get(path), fromBase64, decodePair),
       request: (values, initial) => put(path, toUpdate(values, initial)),
     });
@@ -223,8 +329,9 @@ export default function Notifications() {
         idKey="name"
         disabled={disabled}
         fields={MATCHER_FIELDS}
-        toCreate={toParams}
-        toUpdate={toUpdate}
+        load={async ({ name }) => splitTypes(await get(ROOT + url`/matchers/${name}`))}
+        toCreate={(values) => toParams(joinTypes(values))}
+        toUpdate={(values, initial) => toUpdate(joinTypes(values), joinTypes(initial))}
         removal={() => t`Notifications that no other matcher selects are no longer sent.`}
         columns={[
           { title: t`Name`, value: "name" },

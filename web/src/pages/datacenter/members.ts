@@ -2,7 +2,7 @@
 
 import { del, put, url } from "@/api";
 import { msgid, plural, t } from "@/lib/i18n";
-import { guests, needsRoot } from "@/state";
+import { guests, needsRoot, noQuorum } from "@/state";
 import { type Action, openForm, withUsers } from "@/ui";
 
 interface Member {
@@ -78,7 +78,7 @@ function remove({ name, online }: Member) {
 }
 
 export function memberActions(member: Member): Action[] {
-  const disabled = needsRoot();
+  const disabled = needsRoot() || noQuorum();
   const offline = !member.online && t`${member.name} is offline`;
   return [
     { label: t`Rename`, disabled: disabled || offline, run: () => rename(member) },

@@ -67,7 +67,7 @@ function settings(guest: Guest, config: Config): Setting[] {
       }).map(([part, label]) => ({
         name: `cicustom.${part}`,
         label,
-        placeholder: t`Default`,
+        placeholder: t`Generated from the settings`,
         options: () => volumeOptions(guest.node, "snippets"),
       })),
     },

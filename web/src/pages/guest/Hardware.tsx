@@ -80,7 +80,7 @@ function fixedHardware(guest: Guest): Setting[] {
       ...single(shared.DISPLAY, "VM.Config.HWType", Monitor),
       fields: [
         shared.DISPLAY,
-        { name: "vga.memory", label: t`Video memory (MiB)`, type: "number", placeholder: t`Default` },
+        { name: "vga.memory", label: t`Video memory (MiB)`, type: "number", placeholder: t`Depends on the display` },
       ],
     },
     single(shared.SCSI_CONTROLLER, "VM.Config.HWType", Database),

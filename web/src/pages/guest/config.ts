@@ -1,11 +1,13 @@
 /** Reading and editing a guest's config. A field named `net0.bridge` edits one property of the option `net0`. */
 
+import { h } from "preact";
 import { type Guest, get, put } from "@/api";
 import { splitList } from "@/lib/format";
 import { t } from "@/lib/i18n";
 import { formatProperties, parseProperties } from "@/lib/properties";
 import { guestLabel, guestPath, needs, onlineNodes } from "@/state";
 import { changedValues, type Field, openForm, updateParams, type Values } from "@/ui";
+import { addedBy, QuotaLeft } from "./QuotaLeft";
 
 export type Config = Record<string, string | number | undefined>;
 
@@ -149,6 +151,7 @@ export function editConfig(guest: Guest, title: string, fields: Field[]) {
     title: `${title}: ${guestLabel(guest)}`,
     fields: withErrorKeys(fields).map(keepingUnset),
     load: async () => expand(await loadConfig(guest), fields),
+    preview: (values, initial) => h(QuotaLeft, { pool: guest.pool, added: addedBy(values, initial) }),
     request: (values, initial) =>
       put(configPath(guest), updateParams(collapse(changedValues(values, initial), initial), initial)),
   });

@@ -10,7 +10,8 @@ import { type Config, commaError, configPath, freeKey, loadConfig, parseOption, 
 import { sizeBytes } from "./describe";
 import { formatField, importField, newDisk, newDiskFields } from "./diskFields";
 import { BANDWIDTH, DISK_BUS, DISK_SIZE, guestById, storageField, toKib } from "./fields";
-import { diskName, Losses, protection } from "./losses";
+import { deletedDisk, diskName, Losses, protection } from "./losses";
+import { GIB, QuotaLeft } from "./QuotaLeft";
 
 const MOUNT_PATH: Field = {
   name: "mp",
@@ -23,6 +24,10 @@ const MOUNT_PATH: Field = {
 const storageOf = (guest: Guest) => storageField(guest.type === "qemu" ? "images" : "rootdir", guest.node);
 const placeField = (guest: Guest) => (guest.type === "qemu" ? DISK_BUS : MOUNT_PATH);
 
+const DiskQuota = ({ guest, values }: { guest: Guest; values: Values }) => (
+  <QuotaLeft pool={guest.pool} added={"size" in values ? { disk: Number(values.size) * GIB } : {}} />
+);
+
 function addVolume(guest: Guest, title: string, fields: Field[], options: (values: Values, config: Values) => Params) {
   // For VMs, POST runs the change as a task, which a long import needs.
   const method = guest.type === "qemu" ? post : put;
@@ -32,6 +37,7 @@ function addVolume(guest: Guest, title: string, fields: Field[], options: (value
     submitLabel: t`Add`,
     done: t`${guestLabel(guest)} has the new volume.`,
     load: () => loadConfig(guest),
+    preview: (values) => <DiskQuota guest={guest} values={values} />,
     request: (values, config) => method(configPath(guest), { ...options(values, config), digest: config.digest }),
   });
 }
@@ -105,7 +111,7 @@ function resize(guest: Guest, key: string, config: Config) {
     title: t`Resize ${key}: ${guestLabel(guest)}`,
     submitLabel: t`Resize`,
     fields: [added],
-    preview: result,
+    preview: (values) => [result(values), <DiskQuota guest={guest} values={values} />],
     request: ({ size = 0 }) =>
       put(`${guestPath(guest)}/resize`, { disk: key, size: `+${size}G`, digest: config.digest }),
   });
@@ -190,16 +196,17 @@ export function diskActions(guest: Guest, key: string, shown: Config): Action[] 
       withDevice(guest, key, (config) =>
         confirmAction(
           `${verb} ${key}: ${guestLabel(guest)}`,
-          <Losses items={[diskName(key, config[key])]}>{consequence}</Losses>,
+          <Losses
+            items={[key.startsWith("unused") ? deletedDisk(guest, key, config[key]) : diskName(key, config[key])]}
+          >
+            {consequence}
+          </Losses>,
           put(configPath(guest), { delete: key, digest: config.digest }),
           verb,
         ),
       ),
   });
-  if (key.startsWith("unused"))
-    return [
-      remove(t`Delete`, t`This deletes the volume and all data on it, permanently unless its storage has a trash:`),
-    ];
+  if (key.startsWith("unused")) return [remove(t`Delete`, t`This deletes the volume and all data on it:`)];
   const detach = remove(t`Detach`, t`The guest loses access to this disk. The data is kept:`);
   if (parseOption(key, shown[key]).file?.startsWith("/")) return key === "rootfs" ? [] : [detach];
   const inUse = guest.status !== "stopped" && t`Stop the guest first`;

@@ -6,7 +6,7 @@ import { can, canAnywhere, guestLabel, guests, permissions } from "@/state";
 import { bridgeOptions, type Field, labelled, listOptions, storageOptions, TAG_LIST } from "@/ui";
 import presets from "../../../../kvorum/config/os_presets.json";
 import { NIC_MODELS } from "./config";
-import { addressError, vlanRangeError } from "./rules";
+import { addressError, gatewayError, vlanRangeError } from "./rules";
 
 /** The hardware that suits each operating system. `kvorum vm create --os` reads the same table. */
 const OS_PRESETS = presets.systems.map((system) => ({ ...presets.common, ...system }));
@@ -145,7 +145,7 @@ export const BANDWIDTH: Field = {
   type: "number",
   decimal: true,
   min: 0,
-  placeholder: t`Default`,
+  placeholder: t`As for the storage or cluster`,
   advanced: true,
 };
 /** The API takes a bandwidth limit in KiB/s. */
@@ -179,7 +179,7 @@ export const ADDRESSES: Field[] = [
     hint: t`“dhcp”, or an address such as 192.0.2.10/24`,
     validate: addressError(4, ["dhcp", "manual"]),
   },
-  { name: "gw", label: t`IPv4 gateway`, validate: addressError(4) },
+  { name: "gw", label: t`IPv4 gateway`, validate: gatewayError(4) },
   {
     name: "ip6",
     label: t`IPv6 address`,
@@ -188,7 +188,7 @@ export const ADDRESSES: Field[] = [
     hint: t`“auto”, “dhcp”, or an address with its prefix length`,
     validate: addressError(6, ["auto", "dhcp", "manual"]),
   },
-  { name: "gw6", label: t`IPv6 gateway`, validate: addressError(6) },
+  { name: "gw6", label: t`IPv6 gateway`, validate: gatewayError(6) },
 ];
 
 const MULTIQUEUE: Field = {

@@ -1,18 +1,25 @@
 /** Dialogs that clone, convert and delete a guest. */
 
 import { del, type Guest, get, post } from "@/api";
+import { ago } from "@/lib/format";
 import { t } from "@/lib/i18n";
+import { backupPlaces, useBackups } from "@/pages/backup/sources";
 import { guestLabel, guestPath, guests, link, navigate } from "@/state";
 import { confirmAction, labelled, openForm, placementOptions, UsedBy, volumeOptions } from "@/ui";
+import { loadConfig, parseOption } from "./config";
+import { sizeBytes } from "./describe";
 import { formatField } from "./diskFields";
 import { defaultPool, NEW_VMID, POOL, storageField } from "./fields";
-import { confirmId, diskNames, Losses, loadLosses, protection, snapshotNames } from "./losses";
+import { confirmId, deletedDisk, Losses, loadLosses, protection, snapshotNames, volumeKeys } from "./losses";
+import { assigned, QuotaLeft } from "./QuotaLeft";
 import { withRules } from "./rules";
 
 export { enableHa } from "@/pages/ha/enableHa";
 
 export async function clone(guest: Guest, snapname?: string) {
   const isVm = guest.type === "qemu";
+  const config = await loadConfig(guest);
+  const disk = volumeKeys(config).reduce((sum, key) => sum + (sizeBytes(parseOption(key, config[key]).size) ?? 0), 0);
   return openForm({
     title: t`Clone ${guestLabel(guest)}`,
     submitLabel: t`Clone`,
@@ -50,6 +57,7 @@ export async function clone(guest: Guest, snapname?: string) {
       ...(isVm ? [formatField((values) => values.full === "1" && values.storage)] : []),
       POOL,
     ]),
+    preview: ({ pool }) => <QuotaLeft pool={pool} added={{ guests: 1, ...assigned(config), disk }} />,
     request: (values) => post(`${guestPath(guest)}/clone`, values),
     onDone: (_upid, { newid }) => navigate(link("guest", newid)),
   });
@@ -93,18 +101,30 @@ export function updateImage(guest: Guest) {
   });
 }
 
+function LastBackup({ guest }: { guest: Guest }) {
+  const { data } = useBackups(backupPlaces(guest.node), guest.vmid);
+  if (!data) return <p aria-busy="true">{t`Looking for backups…`}</p>;
+  const last = data.backups.find(
+    (backup) => !backup["deleted-guest"] && /vzdump-qemu-|:backup\/vm\//.test(backup.volid) === (guest.type === "qemu"),
+  );
+  if (last) return <p>{t`Backups are kept. The last one was made ${ago(last.ctime ?? 0)}.`}</p>;
+  return (
+    <p>{data.gaps.length ? t`No backup was found, but some storages cannot be read.` : t`No backup was found.`}</p>
+  );
+}
+
 export async function destroy(guest: Guest) {
   const { config, snapshots } = await loadLosses(guest);
   const gone = whenGone(guest);
+  const disks = volumeKeys(config).map((key) => deletedDisk(guest, key, config[key]));
   return openForm({
     title: t`Delete ${guestLabel(guest)}`,
     submitLabel: t`Delete`,
     danger: true,
     intro: (
       <>
-        <Losses
-          items={[t`The configuration`, ...diskNames(config), ...snapshots]}
-        >{t`This deletes the following, permanently unless the storage has a trash:`}</Losses>
+        <Losses items={[t`The configuration`, ...disks, ...snapshots]}>{t`This deletes the following:`}</Losses>
+        <LastBackup guest={guest} />
         <UsedBy kind="guest" id={String(guest.vmid)} />
       </>
     ),

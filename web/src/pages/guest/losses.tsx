@@ -4,6 +4,7 @@ import type { ComponentChildren } from "preact";
 import type { Guest } from "@/api";
 import { bytes, compareText } from "@/lib/format";
 import { t } from "@/lib/i18n";
+import { Recovery } from "@/pages/storage/Recovery";
 import { guestPath } from "@/state";
 import { type Field, isChecked, listOptions, type Values, volumeLabel } from "@/ui";
 import { type Config, isDisk, loadConfig, parseOption } from "./config";
@@ -16,13 +17,29 @@ export function diskName(key: string, value: unknown): string {
   return `${optionLabel(key, value)}: ${volumeLabel(file)}${amount ? `, ${bytes(amount)}` : ""}`;
 }
 
-/** Name the guest's volumes. Host paths are left out, because no action deletes them. */
-export function diskNames(config: Config, { attachedOnly = false } = {}): string[] {
-  return Object.keys(config)
+/** Return the keys of the guest's volumes. Host paths are left out, because no action deletes them. */
+export const volumeKeys = (config: Config) =>
+  Object.keys(config)
     .filter((key) => isDisk(key, config[key]) && /^[^/]+:/.test(parseOption(key, config[key]).file ?? ""))
+    .sort(compareText);
+
+export function diskNames(config: Config, { attachedOnly = false } = {}): string[] {
+  return volumeKeys(config)
     .filter((key) => !(attachedOnly && key.startsWith("unused")))
-    .sort(compareText)
     .map((key) => diskName(key, config[key]));
+}
+
+/** Name a disk that is about to be deleted, and say what becomes of its data. */
+export function deletedDisk({ vmid }: Guest, key: string, value: unknown) {
+  const volid = parseOption(key, value).file;
+  // A volume in a guest's directory belongs to that guest. Other storages have the ID in the volume's name.
+  const owner = (volid.match(/(?:^[^:]+:|\/)(\d+)\/[^/]+$/) ?? volid.match(/[:/][a-z]+-(\d+)-[^/]+$/))?.[1];
+  return (
+    <>
+      {diskName(key, value)}.{" "}
+      {owner === String(vmid) ? <Recovery volid={volid} /> : <strong>{t`Kept: it belongs to another guest.`}</strong>}
+    </>
+  );
 }
 
 /** Return the reason why the server refuses to remove the guest or its disks. */
@@ -39,13 +56,13 @@ export async function loadLosses(guest: Guest) {
   return { config, snapshots: snapshots.map((name) => t`Snapshot ${name}`) };
 }
 
-export function Losses({ items, children }: { items: string[]; children: ComponentChildren }) {
+export function Losses({ items, children }: { items: ComponentChildren[]; children: ComponentChildren }) {
   return (
     <>
       {children}
       <ul>
-        {items.map((item) => (
-          <li key={item}>{item}</li>
+        {items.map((item, index) => (
+          <li key={index}>{item}</li>
         ))}
       </ul>
     </>

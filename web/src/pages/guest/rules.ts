@@ -2,10 +2,10 @@
 
 import { get } from "@/api";
 import { t } from "@/lib/i18n";
-import type { Field, OptionDefinition } from "@/ui";
+import { type Field, type OptionDefinition, patternError, type Values } from "@/ui";
 import { stem } from "./config";
 
-export type Definition = OptionDefinition & { pattern: string; hint: string; restricted: boolean };
+export type Definition = OptionDefinition & { restricted: boolean };
 
 export const definitionsPath = (type: string) => `/cluster/guest-options/${type}`;
 export const findDefinition = (definitions: Definition[], key: string) =>
@@ -15,14 +15,13 @@ function withRule(field: Field, definitions: Definition[]): Field {
   const [key, property] = field.name.split(".");
   const option = findDefinition(definitions, key);
   const part = option?.properties.find(({ name }) => name === (property ?? option.default_key));
-  const { pattern, hint, minimum, maximum } = ((property ? part : (part ?? option)) ?? {}) as Partial<Definition>;
-  const format = pattern && field.type !== "chips" && new RegExp(`^(?:${pattern})$`);
+  const rule: Partial<OptionDefinition> = (property ? part : (part ?? option)) ?? {};
   return {
-    min: minimum,
-    max: maximum,
+    min: rule.minimum,
+    max: rule.maximum,
     ...field,
     validate: (value, values) =>
-      field.validate?.(value, values) || (format && hint && !format.test(String(value)) && t`Use ${hint}.`),
+      field.validate?.(value, values) || (field.type !== "chips" && patternError(rule, value)),
   };
 }
 
@@ -41,13 +40,21 @@ export function vlanRangeError(range: unknown): string | false {
 const isIpv4 = (text: string) => /^((25[0-5]|(2[0-4]|1\d|[1-9])?\d)\.){4}$/.test(`${text}.`);
 const isIpv6 = (text: string) => /^[\da-f:.]+$/i.test(text) && URL.canParse(`http://[${text}]`);
 
-/** Return a check for an IP address. With `words`, it may be one of them or have a prefix length. */
+/** Return a check for an IP address. With `words`, it must be one of them or have a prefix length. */
 export function addressError(version: 4 | 6, words?: string[]) {
   const [isAddress, bits, example, prefix] =
     version === 4 ? [isIpv4, 32, "192.0.2.10", "/24"] : [isIpv6, 128, "2001:db8::10", "/64"];
   return (value: unknown) => {
     const [, address = "", length] = String(value).match(/^([^/]+)(?:\/(\d+))?$/) ?? [];
-    const isValid = isAddress(address) && (!length || (words && Number(length) <= bits));
+    const isValid = isAddress(address) && (words ? Number(length) <= bits : !length);
     return !isValid && !words?.includes(String(value)) && t`Enter an address such as ${example}${words ? prefix : ""}.`;
   };
+}
+
+/** Return a check for a gateway, which cannot be the address that the form gives to the guest. */
+export function gatewayError(version: 4 | 6) {
+  return (value: unknown, values: Values) =>
+    addressError(version)(value) ||
+    (Object.entries(values).some(([name, own]) => /\.ip6?$/.test(name) && String(own).startsWith(`${value}/`)) &&
+      t`This is the guest's own address. Enter the router's.`);
 }

@@ -7,6 +7,7 @@ import { waitForTask } from "@/state/tasks";
 import { type Field, IN_MAINTENANCE, openForm, placementOptions, toast, type Values } from "@/ui";
 import { collapse, freeKey, withErrorKeys } from "./config";
 import * as shared from "./fields";
+import { assigned, GIB, QuotaLeft } from "./QuotaLeft";
 import { Review } from "./review";
 import { withRules } from "./rules";
 import { DISK_FIELDS, isDiskField, mediumField, plannedDisks } from "./wizardParts";
@@ -163,6 +164,12 @@ async function addToHa(upid: string, sid: string, start: unknown) {
   );
 }
 
+const diskBytes = (values: Values) =>
+  Object.entries(values).reduce(
+    (sum, [name, size]) => sum + ((/(^|\.)size$/.test(name) && Number(size)) || 0) * GIB,
+    0,
+  );
+
 async function openWizard(
   type: string,
   title: string,
@@ -179,6 +186,9 @@ async function openWizard(
     submitLabel: t`Create`,
     initial: { ...initial, vmid, node, pool: shared.defaultPool(), "net0.firewall": 1 },
     review: (values) => <Review type={type} values={values} params={params(values)} />,
+    preview: (values) => (
+      <QuotaLeft pool={values.pool} added={{ guests: 1, ...assigned(values), disk: diskBytes(values) }} />
+    ),
     request,
     submit: async (values) => {
       const upid = await send<string>(request(values));

@@ -43,7 +43,7 @@ const fields = (server?: Server): Field[] => [
   { name: "organization", label: t`Organization`, placeholder: "proxmox", when: isHttp },
   { name: "bucket", label: t`Bucket`, placeholder: "proxmox", when: isHttp },
   { name: "token", label: t`Token`, type: "password", placeholder: server && t`Unchanged`, when: isHttp },
-  { name: "disable", label: t`Disabled`, type: "checkbox" },
+  { name: "disable", label: t`Disabled`, type: "checkbox", hint: t`Otherwise the connection is tested before saving.` },
   { name: "mtu", label: "MTU", type: "number", min: 512, max: 65536, placeholder: "1500", advanced: true, when: isUdp },
   {
     name: "timeout",

@@ -32,7 +32,9 @@ function fieldsOf({ type = "", options = [] }: Partial<StorageType> = {}, isNew 
       content: {
         required: true,
         default: content?.default,
-        options: content?.choices.map((value) => ({ value, label: CONTENT[value] ?? t`None` })),
+        options: content?.choices
+          .filter((value) => value in CONTENT)
+          .map((value) => ({ value, label: CONTENT[value] })),
       },
       nodes: { type: "multiselect", options: nodeOptions },
       "trash-days": { default: isNew ? 2 : undefined },
@@ -51,6 +53,7 @@ function add(type: StorageType) {
   return openForm({
     title: t`Add storage: ${type.label}`,
     submitLabel: t`Add`,
+    intro: t`This node tries the storage first, and saves it only if it works.`,
     fields: fieldsOf(type, true),
     request: ({ repeated, ...values }) => post("/storage", { type: type.type, ...values }),
     onDone,
@@ -71,11 +74,7 @@ function edit({ storage, type }: Definition, types: StorageType[]) {
 function remove({ storage }: Definition) {
   return confirmAction(
     t`Remove storage ${storage}`,
-    withUsers(
-      t`The data on the storage is kept, but guests that have disks on it can no longer start.`,
-      "storage",
-      storage,
-    ),
+    withUsers(t`The data on the storage is kept.`, "storage", storage),
     del(url`/storage/${storage}`),
   );
 }

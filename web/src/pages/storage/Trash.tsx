@@ -1,5 +1,5 @@
-import { del, post, type Row, url, useApi } from "@/api";
-import { bytes, dateTime, sentences } from "@/lib/format";
+import { del, get, post, type Row, url, useApi } from "@/api";
+import { bytes, sentences } from "@/lib/format";
 import { t } from "@/lib/i18n";
 import { needs } from "@/state";
 import { confirmAction, listOptions, nodeOptions, openForm, Table } from "@/ui";
@@ -10,9 +10,17 @@ const KINDS: Record<string, string> = { vm: "VM", ct: t`Container`, volume: t`Di
 const title = ({ type, vmid, name }: Entry) => `${KINDS[type] ?? type} ${vmid}${name ? ` (${name})` : ""}`;
 const expiry = ({ volumes }: Entry) => Math.min(...volumes.map(({ expires }) => expires));
 
-function recover(entry: Entry) {
+async function recover(entry: Entry) {
   const isGuest = entry.type !== "volume";
   const isOrphan = Boolean(entry["guest-deleted"]);
+  // The list of guests lacks those that the user may not see.
+  const isTaken =
+    isGuest &&
+    (await get("/cluster/nextid", { vmid: entry.vmid }).then(
+      () => false,
+      () => true,
+    ));
+  const vmid = isTaken ? await get("/cluster/nextid") : entry.vmid;
   return openForm({
     title: t`Recover: ${title(entry)}`,
     submitLabel: t`Recover`,
@@ -23,11 +31,27 @@ function recover(entry: Entry) {
             isOrphan && t`The guest that had it has been deleted.`,
           )
         : t`The guest comes back stopped, without its permissions, HA resource and replication jobs.`,
-    initial: { vmid: isOrphan ? undefined : entry.vmid, pool: (isGuest && entry.pool) || undefined },
+    initial: { vmid: isOrphan ? undefined : vmid, pool: (isGuest && entry.pool) || undefined },
     fields: [
-      { name: "vmid", label: t`Guest ID`, type: "number", required: true, min: 100 },
-      ...(isGuest ? [{ name: "pool", label: t`Pool`, options: listOptions("/pools", "poolid") }] : []),
-      { name: "node", label: t`Node`, options: nodeOptions, advanced: true, hint: t`Only for shared volumes.` },
+      {
+        name: "vmid",
+        label: t`Guest ID`,
+        type: "number",
+        required: true,
+        min: 100,
+        hint: isTaken ? t`Its former ID, ${entry.vmid}, is taken.` : undefined,
+      },
+      ...(isGuest
+        ? [{ name: "pool", label: t`Pool`, placeholder: t`None`, options: listOptions("/pools", "poolid") }]
+        : []),
+      {
+        name: "node",
+        label: t`Node`,
+        placeholder: entry.node,
+        options: nodeOptions,
+        advanced: true,
+        hint: t`Only for shared volumes.`,
+      },
     ],
     request: (values) => post(url`/cluster/trash/${entry.id}/recover`, values),
   });
@@ -51,8 +75,8 @@ export default function Trash() {
           wrap: true,
           secondary: true,
         },
-        { title: t`Deleted`, value: "deleted", render: ({ deleted }) => dateTime(deleted) },
-        { title: t`Expires`, value: expiry, render: (entry) => dateTime(expiry(entry)) },
+        { title: t`Deleted`, value: "deleted", time: true },
+        { title: t`Expires`, value: expiry, time: true },
       ]}
       actions={(entry) => [
         { label: t`Recover`, disabled: needs("/vms", "VM.Allocate"), run: () => recover(entry) },

@@ -1,10 +1,11 @@
 import { Download, Library, Upload } from "lucide-preact";
 import { del, type Row, type Storage, url, useApi } from "@/api";
-import { bytes, dateTime } from "@/lib/format";
+import { bytes } from "@/lib/format";
 import { t } from "@/lib/i18n";
 import { guests, link, navigate, needs, storagePath } from "@/state";
 import { type Action, Button, type Column, confirmAction, ResourceLink, showDialog, Table } from "@/ui";
 import { downloadVolume } from "./download";
+import { Recovery } from "./Recovery";
 import { Catalog, downloadUrl, pullImage, upload } from "./transfers";
 
 type Volume = Row<"/nodes/{node}/storage/{storage}/content">;
@@ -19,7 +20,7 @@ function renderOwner(volume: Volume) {
 }
 
 const OWNER: Column<Volume> = { title: t`Guest`, value: "vmid", render: renderOwner, secondary: true };
-const MODIFIED: Column<Volume> = { title: t`Modified`, value: ({ ctime }) => dateTime(ctime), secondary: true };
+const MODIFIED: Column<Volume> = { title: t`Modified`, value: ({ ctime }) => ctime, time: true, secondary: true };
 
 function Transfers({ storage, content }: { storage: Storage; content: string }) {
   const disabled = needs(`/storage/${storage.storage}`, "Datastore.AllocateTemplate");
@@ -57,7 +58,10 @@ export function Volumes({ storage, title, types }: { storage: Storage; title: st
     run: () =>
       confirmAction(
         t`Delete ${fileName(volume)}`,
-        t`${volume.volid} (${bytes(volume.size)}) is deleted, permanently unless it is a guest disk on a storage with a trash.`,
+        <>
+          {t`${volume.volid} (${bytes(volume.size)}) is deleted.`}{" "}
+          {isDisks ? <Recovery volid={volume.volid} /> : t`This cannot be undone.`}
+        </>,
         del(path + url`/${volume.volid}`),
         t`Delete`,
       ),
