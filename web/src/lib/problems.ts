@@ -34,6 +34,7 @@ const REPLACEMENTS: Replacement[] = [
   [/^node drain ([\w-]+)/, t`Open Maintenance`, "node/$1/maintenance"],
   [/^doctor ([\w-]+)/, t`Open Health checks`, "node/$1/doctor"],
   [/^(node list|cluster status|cluster link list)/, t`Show nodes`, "datacenter/cluster"],
+  [/^ceph /, t`Open Ceph`, "datacenter/ceph"],
   [/^storage list/, t`Show storages`, "datacenter/storage"],
   [/^backup job list/, t`Show backup jobs`, "datacenter/backups"],
   [/^realm job list/, t`Show sync jobs`, "datacenter/realms"],

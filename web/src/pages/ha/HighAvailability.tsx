@@ -52,6 +52,9 @@ async function whatIf(node: string) {
       ) : (
         <Notice tone="error">{t`The cluster loses its quorum. All HA guests stop and none is recovered.`}</Notice>
       )}
+      {data.storage_notes.map((text) => (
+        <Notice key={text}>{text}</Notice>
+      ))}
       <Outcomes query={{ data }} stays={t`Stays down`} />
     </>,
     true,
