@@ -16,6 +16,7 @@ PRODUCT = ("agent", "clusterfs", "gateway", "ha", "kvorum")
 ESSENTIAL = (
     "coreutils",
     "dash",
+    "dpkg",
     "findutils",
     "grep",
     "gzip",
@@ -35,6 +36,7 @@ PROGRAMS = {
     "ceph-fuse": "ceph-fuse",
     "ceph-mon": "ceph-mon",
     "ceph-osd": "ceph-volume",
+    "chrony": "chronyc",
     "debconf": "debconf-set-selections",
     "dnsmasq-base": "dnsmasq",
     "e2fsprogs": "chattr dumpe2fs e2fsck mkfs.ext4 resize2fs tune2fs",
