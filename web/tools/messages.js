@@ -76,6 +76,6 @@ export function isUnmarked(node) {
   const isKey = ts.isIdentifier(node) && ts.isPropertyAssignment(node.parent) && node.parent.name === node;
   if (!isKey && !ts.isStringLiteralLike(node) && !ts.isTemplateExpression(node) && !ts.isJsxText(node)) return false;
   const text = textOf(node);
-  const isProse = ts.isJsxText(node) ? /[a-z]{2}/.test(text) : PROSE.test(text);
+  const isProse = ts.isJsxText(node) ? /[A-Za-z][a-z]/.test(text) : PROSE.test(text);
   return isProse && !NAMES.has(text.trim()) && !/^kvorum /.test(text) && !isCode(node);
 }

@@ -1,6 +1,6 @@
 import { useEffect, useRef } from "preact/hooks";
 import uPlot from "uplot";
-import { t } from "@/lib/i18n";
+import { language, t } from "@/lib/i18n";
 import "uplot/dist/uPlot.min.css";
 import { useApi } from "@/api";
 import { bytes, dateTime, percent } from "@/lib/format";
@@ -39,8 +39,11 @@ const hasValues = (sample: Sample) => Object.keys(sample).length > 1;
 
 function timeLabels(_plot: uPlot, ticks: number[]): string[] {
   const showDays = ticks[1] - ticks[0] >= 23 * 3600;
-  const [start, end] = showDays ? [5, 10] : [11, 16];
-  return ticks.map((tick) => (tick % 60 ? "" : dateTime(tick).slice(start, end)));
+  const parts = showDays
+    ? ({ month: "2-digit", day: "2-digit" } as const)
+    : ({ timeStyle: "short", hourCycle: "h23" } as const);
+  const format = new Intl.DateTimeFormat(language === "en" ? "en-CA" : language, parts);
+  return ticks.map((tick) => (tick % 60 ? "" : format.format(tick * 1000)));
 }
 
 function plotOptions(graph: Graph, width: number): uPlot.Options {

@@ -82,7 +82,7 @@ function Entry({ problem }: { problem: HealthProblem }) {
   const Icon = ICONS[problem.severity] ?? Info;
   const fix = fixOf(problem);
   const name = guests.value.find(({ vmid }) => object === `guests/${vmid}`)?.name;
-  const isElsewhere = location.hash.replace(/\/summary$/, "") !== fix.href;
+  const isElsewhere = location.hash.replace(/(\/summary)?(\?.*)?$/, "") !== fix.href;
   return (
     <li class={problemTone(problem)}>
       <Icon role="img" aria-hidden={false} aria-label={problem.severity} />

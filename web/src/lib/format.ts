@@ -48,6 +48,16 @@ export function ago(seconds: number): string {
   return elapsed < 60 ? t`Just now` : t`${duration(elapsed)} ago`;
 }
 
+const RELATIVE = new Intl.RelativeTimeFormat(language);
+const PERIODS = Object.entries({ year: 31_557_600, month: 2_629_800, day: 86_400, hour: 3600, minute: 60 });
+
+/** Format an offset from now, such as "in 3 hours". A unit is used from two of it, so that rounding loses little. */
+export function relativeTime(seconds: number): string {
+  if (Math.abs(seconds) < 60) return seconds > 5 ? t`in under a minute` : t`just now`;
+  const [unit, length] = PERIODS.find(([, length]) => Math.abs(seconds) >= 2 * length) ?? ["minute", 60];
+  return RELATIVE.format(Math.round(seconds / length), unit as Intl.RelativeTimeFormatUnit);
+}
+
 export const yesNo = (value: unknown) => (Number(value) ? t`Yes` : t`No`);
 
 export const capitalize = (text: string) => text.charAt(0).toUpperCase() + text.slice(1);

@@ -19,10 +19,8 @@ export interface PageOf<Props> {
   id: string;
   title: string;
   icon: LucideIcon;
-  /** The position in the menu. */
+  /** The position in the menu, which also decides the page's group. */
   order: number;
-  /** A menu heading shared by adjacent pages. */
-  group?: string;
   visible?: (props: Props) => boolean;
   load: () => Promise<{ default: (props: Props) => ComponentChildren }>;
 }

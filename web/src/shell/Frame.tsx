@@ -1,11 +1,13 @@
-import { type ComponentChildren, Fragment } from "preact";
-import { useEffect, useErrorBoundary, useRef } from "preact/hooks";
+import type { ComponentChildren } from "preact";
+import { useEffect, useErrorBoundary } from "preact/hooks";
 import { errorText, useQuery } from "@/api";
 import { HelpLink } from "@/components/HelpLink";
 import { t } from "@/lib/i18n";
 import { type PageOf, pagesFor, type Scope, type ScopeProps } from "@/pages/registry";
 import { link, route } from "@/state";
 import { Button, Loading, Notice } from "@/ui";
+import { InPage } from "@/ui/useTableState";
+import { PageMenu } from "./PageMenu";
 
 interface FrameProps<S extends Scope> {
   scope: S;
@@ -48,16 +50,8 @@ export function Frame<S extends Scope>({
   const pages = pagesFor(scope, props);
   const current = pages.find((page) => page.id === route.value[ids.length + 1]) ?? pages.at(0);
   const key = link(scope, ...ids, current?.id);
-  const menu = useRef<HTMLElement>(null);
   useEffect(() => {
-    document.title = t`${title} · ${current?.title} · Kvorum`;
-    const reveal = () =>
-      menu.current?.querySelector("[aria-current=page]")?.scrollIntoView({ block: "nearest", inline: "center" });
-    reveal();
-    // The menu becomes a row on a narrow screen.
-    const observer = new ResizeObserver(reveal);
-    if (menu.current) observer.observe(menu.current);
-    return () => observer.disconnect();
+    document.title = `${title} · ${current?.title} · Kvorum`;
   }, [title, key]);
   return (
     <div class="frame">
@@ -72,20 +66,10 @@ export function Frame<S extends Scope>({
           <HelpLink topic={`${scope}/${current?.id}`} />
         </div>
       </div>
-      <nav ref={menu} class="page-menu" aria-label={t`Pages`}>
-        {pages.map((page, index) => (
-          <Fragment key={page.id}>
-            {page.group !== pages[index - 1]?.group && <span class="page-group">{page.group}</span>}
-            <a href={link(scope, ...ids, page.id)} aria-current={page === current && "page"}>
-              <page.icon />
-              {page.title}
-            </a>
-          </Fragment>
-        ))}
-      </nav>
+      <PageMenu scope={scope} pages={pages} current={current} href={(id) => link(scope, ...ids, id)} />
       <div class="page" key={key}>
         {notice}
-        {current && <LazyPage page={current} props={props} />}
+        <InPage.Provider value={true}>{current && <LazyPage page={current} props={props} />}</InPage.Provider>
       </div>
     </div>
   );

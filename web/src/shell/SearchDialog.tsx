@@ -6,6 +6,7 @@ import { guests, onlineNodes, resourceLink, resourceName } from "@/state";
 import { useAddresses } from "@/state/addresses";
 import { Dialog, Empty, Loading, Name, Notice, perform, ResourceIcon, Tags } from "@/ui";
 import { findCommands, findResources, MAX_RESULTS, wordsOf } from "./search";
+import { useObjects } from "./searchObjects";
 
 const TYPING_PAUSE_MS = 200;
 const LOOKS_LIKE_ADDRESS = /^(\d+\.[\d.]*|[0-9a-f]*:[0-9a-f:]+)$/;
@@ -51,9 +52,10 @@ export function SearchDialog({ close }: { close: () => void }) {
   const words = wordsOf(query);
   const resources = findResources(words);
   const commands = findCommands(words);
+  const objects = useObjects(words);
   const server = useServerMatches(words.join(" "));
   const more = [...new Map(server.matches)].filter(([guest]) => !resources.includes(guest));
-  const isEmpty = resources.length + commands.length + more.length === 0;
+  const isEmpty = resources.length + commands.length + objects.found.length + more.length === 0;
 
   // Late results go at the end, so they leave the selection alone unless they are the first.
   useLayoutEffect(() => {
@@ -81,14 +83,14 @@ export function SearchDialog({ close }: { close: () => void }) {
         <input
           ref={input}
           aria-label={t`Search`}
-          placeholder={t`Name, ID, tag, IP, MAC, notes, page or action`}
+          placeholder={t`Name, ID, tag, IP, MAC, notes, setting or action`}
           maxLength={200}
           value={query}
           onInput={(event) => setQuery(event.currentTarget.value)}
         />
         <div ref={list} id="search-results" role="listbox" aria-label={t`Results`}>
           {resources.map((resource) => renderResource(resource, resource.node))}
-          {commands.map(({ label, subject, icon: Icon, href, action }, position) => (
+          {[...commands, ...objects.found].map(({ label, subject, icon: Icon, href, action }, position) => (
             <a
               {...option}
               key={query + subject + label}
@@ -107,7 +109,7 @@ export function SearchDialog({ close }: { close: () => void }) {
           {more.map(([guest, reason]) => renderResource(guest, reason))}
         </div>
         {server.error && <Notice tone="warning">{t`Addresses and notes were not searched: ${server.error}`}</Notice>}
-        {isEmpty && (server.isBusy ? <Loading /> : <Empty>{t`Nothing matches.`}</Empty>)}
+        {isEmpty && (server.isBusy || objects.isBusy ? <Loading /> : <Empty>{t`Nothing matches.`}</Empty>)}
       </div>
     </Dialog>
   );

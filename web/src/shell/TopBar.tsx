@@ -27,7 +27,9 @@ export function TopBar({ toggleDrawer }: { toggleDrawer: () => void }) {
   const [searching, setSearching] = useState(false);
   useEffect(() => {
     function onKeyDown(event: KeyboardEvent) {
-      if (event.key !== "k" || !(event.ctrlKey || event.metaKey)) return;
+      // A layout without Latin letters has no K, so the key in its usual place counts.
+      const isK = /^[ -~]$/.test(event.key) ? event.key.toLowerCase() === "k" : event.code === "KeyK";
+      if (!isK || event.shiftKey || event.altKey || !(event.ctrlKey || event.metaKey)) return;
       event.preventDefault();
       setSearching(true);
     }

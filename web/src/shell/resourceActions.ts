@@ -3,7 +3,7 @@ import { guestActions } from "@/pages/guest/actions";
 import { createActions } from "@/pages/guest/CreateMenu";
 import { nodeActions } from "@/pages/node/NodeActions";
 import { pagesFor } from "@/pages/registry";
-import { link, navigate } from "@/state";
+import { link, navigate, resourceName } from "@/state";
 import type { Action } from "@/ui";
 
 /** Return the actions of a guest or node, or of the datacenter if there is no resource. */
@@ -17,11 +17,13 @@ export function actionsOf(resource?: Resource): Action[] {
 export function pagesOf(resource?: Resource) {
   const [pages, ...path] = !resource
     ? [pagesFor("datacenter", {}), "datacenter"]
-    : resource.vmid
-      ? [pagesFor("guest", { guest: resource as Guest }), "guest", resource.vmid]
-      : resource.storage
-        ? [pagesFor("storage", { storage: resource as Storage }), "storage", resource.node, resource.storage]
-        : [pagesFor("node", { node: resource.node }), "node", resource.node];
+    : resource.type === "pool"
+      ? [pagesFor("pool", { pool: resourceName(resource) }), "pool", resource.pool]
+      : resource.vmid
+        ? [pagesFor("guest", { guest: resource as Guest }), "guest", resource.vmid]
+        : resource.storage
+          ? [pagesFor("storage", { storage: resource as Storage }), "storage", resource.node, resource.storage]
+          : [pagesFor("node", { node: resource.node }), "node", resource.node];
   return pages.map(({ id, title, icon }) => ({ id, title, icon, href: link(...path, id) }));
 }
 

@@ -5,9 +5,10 @@ import type { LucideIcon } from "lucide-preact";
 import type { Resource } from "@/api";
 import { t } from "@/lib/i18n";
 import { pagesFor } from "@/pages/registry";
-import { guests, link, nodes, resourceLink, resourceName, route, storages } from "@/state";
+import { guests, link, nodes, pools, resourceLink, resourceName, route, storages } from "@/state";
 import type { Action } from "@/ui";
 import { actionsOf, pagesOf } from "./resourceActions";
+import { CONTENTS } from "./searchIndex";
 
 export const MAX_RESULTS = 20;
 const MAX_SUBJECTS = 3;
@@ -22,15 +23,8 @@ export interface Command {
   action?: Action;
 }
 
-/** Other words under which users look for a page (by ID) or an action (by label). */
+/** Other words under which users look for an action. */
 const KEYWORDS: Record<string, string> = {
-  hardware: t`disks network cpu memory cd dvd usb pci`,
-  backups: t`restore vzdump`,
-  maintenance: t`drain evacuate`,
-  sdn: t`network vlan vnet`,
-  network: t`bridge bond vlan`,
-  security: t`password 2fa tfa totp`,
-  permissions: t`acl rights`,
   [t`Back up now`]: "backup",
   [t`Shut down`]: "shutdown",
   [t`Pause`]: "suspend",
@@ -40,7 +34,7 @@ const KEYWORDS: Record<string, string> = {
 };
 
 const index = computed(() =>
-  [...nodes.value, ...guests.value, ...storages.value].map((resource) => ({
+  [...nodes.value, ...guests.value, ...storages.value, ...pools.value].map((resource) => ({
     resource,
     text: ` ${[resourceName(resource), resource.node, resource.tags, resource.pool, resource.status].join(" ")} `.toLowerCase(),
   })),
@@ -68,7 +62,7 @@ function commandsOf(resource: Resource | undefined, words: string[], withActions
   const subject = resource ? resourceName(resource) : t`Datacenter`;
   return [
     ...pagesOf(resource)
-      .filter(({ id, title }) => startsWords(words, title, id, KEYWORDS[id]))
+      .filter(({ id, title }) => startsWords(words, title, id, CONTENTS[id]))
       .map(({ title, icon, href }) => ({ label: title, subject, icon, href })),
     ...(withActions ? actionsOf(resource) : [])
       .filter(({ label, disabled }) => !disabled && label !== t`Console` && startsWords(words, label, KEYWORDS[label]))
@@ -95,13 +89,13 @@ export function findCommands(words: string[]): Command[] {
         .flatMap((resource) => commandsOf(resource, verb, true)),
     );
   });
-  const samples = [nodes, guests, storages].flatMap((list): Resource[] => list.value.slice(0, MAX_SUBJECTS));
+  const samples = [nodes, guests, storages, pools].flatMap((list): Resource[] => list.value.slice(0, MAX_SUBJECTS));
   const found = [
     ...(open ? commandsOf(open, words, true) : []),
     ...commandsOf(undefined, words, true),
     ...named,
     ...pagesFor("account", {})
-      .filter(({ id, title }) => startsWords(words, title, "account", KEYWORDS[id]))
+      .filter(({ id, title }) => startsWords(words, title, "account", CONTENTS[id]))
       .map(({ id, title, icon }) => ({ label: title, subject: t`My account`, icon, href: link("account", id) })),
     ...samples.flatMap((resource) => commandsOf(resource, words, false)),
   ];

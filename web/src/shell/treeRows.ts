@@ -4,7 +4,7 @@ import { Building2, Database, Folder, type LucideIcon, Tag } from "lucide-preact
 import type { Resource, Storage } from "@/api";
 import { compareText, splitList } from "@/lib/format";
 import { t } from "@/lib/i18n";
-import { guests, link, nodeOffline, nodes, resourceLink, resourceName, storages } from "@/state";
+import { guests, link, nodeOffline, nodes, pools, resourceLink, resourceName, storages } from "@/state";
 
 export const VIEWS = { nodes: t`Nodes`, pools: t`Pools`, tags: t`Tags`, storage: t`Storage` };
 export type View = keyof typeof VIEWS;
@@ -57,7 +57,8 @@ function groups(view: View): [TreeRow, Resource[]][] {
     ];
   }
   const isPools = view === "pools";
-  const byName = new Map<string, Resource[]>();
+  // A pool may have no guests.
+  const byName = new Map<string, Resource[]>(isPools ? pools.value.map(({ pool }) => [pool, []]) : []);
   for (const guest of guests.value) {
     const names = splitList(isPools ? guest.pool : guest.tags);
     for (const name of names.length ? new Set(names) : [""]) {

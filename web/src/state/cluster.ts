@@ -18,6 +18,9 @@ export const nodes = computed(() => ofType<ClusterNode>("node").sort((a, b) => c
 export const onlineNodes = computed(() =>
   nodes.value.filter((node) => node.status === "online").map(({ node }) => node),
 );
+export const pools = computed(() =>
+  ofType<Resource & { pool: string }>("pool").sort((a, b) => compareText(a.id, b.id)),
+);
 /** One entry for each storage on each node. */
 export const storages = computed(() => ofType<Storage>("storage").sort((a, b) => compareText(a.id, b.id)));
 /** Changes only when a storage becomes available or unavailable. */
@@ -31,5 +34,6 @@ export const haId = (guest: Guest) => `${guest.type === "qemu" ? "vm" : "ct"}:${
 export const storagePath = ({ node, storage }: Storage) => url`/nodes/${node}/storage/${storage}`;
 
 export function resourceName(resource: Resource): string {
+  if (resource.type === "pool") return resource.pool ?? "";
   return resource.vmid ? `${resource.vmid} ${resource.name}` : (resource.storage ?? resource.node ?? "");
 }

@@ -1,19 +1,20 @@
 import { Plus } from "lucide-preact";
-import { del, get, type Params, post, put, url, useApi } from "@/api";
+import { del, get, type Params, post, put, send, url, useApi } from "@/api";
 import { t } from "@/lib/i18n";
 import { type Action, Button } from "./Button";
 import { confirmAction, openForm } from "./FormDialog";
-import { type Field, updateParams, type Values } from "./fields";
-import { Table, type TableProps } from "./Table";
+import { type Field, isChecked, updateParams, type Values } from "./fields";
+import { Switch } from "./Switch";
+import { type Column, Table, type TableProps } from "./Table";
 import { withUsers } from "./UsedBy";
 
-interface CrudProps<T> extends Omit<TableProps<T>, "query" | "rowKey"> {
+/** A REST collection and its forms. */
+export interface Collection<T> {
+  /** Further actions of an item, between Edit and Remove. */
+  actions?: (row: T) => Action[];
   /** The collection. Items are at `path/ID`. */
   path: string;
-  /** Parameters of the list request. */
-  params?: Params;
-  /** Reload the list this often, for columns that change without an event. */
-  pollMs?: number;
+
   idKey: keyof T & string;
   /** The name of an item in titles, such as "backup job". */
   noun: string;
@@ -38,10 +39,22 @@ interface CrudProps<T> extends Omit<TableProps<T>, "query" | "rowKey"> {
   toUpdate?: (values: Values, initial: Values) => Params;
 }
 
-/** A table with add, edit and remove dialogs for a REST collection. */
-export function CrudTable<T extends object>(props: CrudProps<T>) {
+interface CrudProps<T> extends Collection<T>, Omit<TableProps<T>, "query" | "rowKey"> {
+  /** Parameters of the list request. */
+  params?: Params;
+  /** Reload the list this often, for columns that change without an event. */
+  pollMs?: number;
+  /** The flag that an Enabled switch in each row sets. A row without it is enabled. */
+  switchKey?: "enabled" | "enable" | "disable";
+  /** Return the other parameters that the route requires for a change. */
+  switchParams?: (row: T) => Params;
+  /** Return the reason why this row's switch cannot be used. */
+  cannotSwitch?: (row: T) => string | false | undefined;
+}
+
+/** Return the Add action of a collection, and a function that gives the actions of an item. */
+export function crudActions<T extends object>(props: Collection<T>) {
   const { path, idKey, noun, toCreate = (values) => values, toUpdate = updateParams } = props;
-  const query = useApi<T[]>(path, props.params, { pollMs: props.pollMs });
   const itemPath = (row: T) => path + url`/${row[idKey]}`;
   const fieldsFor = (row?: T) => (typeof props.fields === "function" ? props.fields(row) : props.fields);
 
@@ -83,17 +96,45 @@ export function CrudTable<T extends object>(props: CrudProps<T>) {
     ];
   }
 
+  return { add: { label: t`Add ${noun}`, icon: Plus, disabled: props.disabled, run: add }, actions, itemPath };
+}
+
+/** A table with add, edit and remove dialogs for a REST collection. */
+export function CrudTable<T extends object>(props: CrudProps<T>) {
+  const { idKey, noun, switchKey } = props;
+  const query = useApi<T[]>(props.path, props.params, { pollMs: props.pollMs });
+  const { add, actions, itemPath } = crudActions(props);
+  const isInverse = switchKey === "disable";
+  const isOn = (row: T) => !switchKey || isChecked((row as Values)[switchKey] ?? !isInverse) !== isInverse;
+
+  const switchColumn: Column<T> = {
+    title: t`Enabled`,
+    value: (row) => Number(isOn(row)),
+    render: (row) => (
+      <Switch
+        label={t`Enable ${row[idKey]}`}
+        hideLabel
+        on={isOn(row)}
+        disabled={props.disabled || props.locked?.(row) || props.cannotSwitch?.(row) || undefined}
+        set={(on) =>
+          send(put(itemPath(row), { ...props.switchParams?.(row), [String(switchKey)]: Number(on !== isInverse) }))
+        }
+      />
+    ),
+  };
   return (
     <Table
       empty={t`No ${noun} has been added.`}
       {...props}
       query={query}
+      columns={switchKey ? props.columns.toSpliced(1, 0, switchColumn) : props.columns}
+      isDimmed={(row) => !isOn(row)}
       rowKey={(row) => String(row[idKey])}
       actions={actions}
       toolbar={
         <>
           {props.toolbar}
-          <Button label={t`Add ${noun}`} icon={Plus} primary disabled={props.disabled} run={add} />
+          <Button {...add} primary />
         </>
       }
     />

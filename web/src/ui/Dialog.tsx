@@ -2,7 +2,7 @@ import { signal } from "@preact/signals";
 import { X } from "lucide-preact";
 import { type ComponentChildren, Fragment } from "preact";
 import { useLayoutEffect, useRef } from "preact/hooks";
-import { t } from "@/lib/i18n";
+import { t, verbatim } from "@/lib/i18n";
 import { Button, classes } from "./Button";
 
 const dialogs = signal<{ id: number; content: ComponentChildren }[]>([]);
@@ -20,7 +20,7 @@ export function openDialog(render: (close: () => void) => ComponentChildren) {
 /** Show read-only content in a dialog. */
 export function showDialog(title: string, content: ComponentChildren, wide = false) {
   openDialog((close) => (
-    <Dialog title={title} onClose={close} wide={wide}>
+    <Dialog title={title} onClose={close} wide={wide} readOnly>
       <div class="dialog-body">{content}</div>
     </Dialog>
   ));
@@ -41,16 +41,30 @@ interface DialogProps {
   /** Omit for a dialog that cannot be dismissed. */
   onClose?: () => void;
   wide?: boolean;
+  /** The content has no buttons that end the dialog, so it gets a Close button. */
+  readOnly?: boolean;
   children: ComponentChildren;
 }
 
+/** What gets the focus, best first. Enter must not confirm a loss unasked, nor press a button that has no text. */
+const FIRST_FOCUS = verbatim([
+  "input:enabled:not([readonly], [type=search], .table *, .dialog-footer *), select:enabled, textarea",
+  "[type=submit]:not(.danger)",
+  ".dialog-footer button",
+]);
+
+function focusFirst(dialog: HTMLElement) {
+  const candidates = FIRST_FOCUS.flatMap((selector) => [...dialog.querySelectorAll<HTMLElement>(selector)]);
+  candidates.find((element) => element.getClientRects().length)?.focus();
+}
+
 /** A native modal dialog, which traps and restores the focus. */
-export function Dialog({ title, onClose, wide, children }: DialogProps) {
+export function Dialog({ title, onClose, wide, readOnly, children }: DialogProps) {
   const ref = useRef<HTMLDialogElement>(null);
   useLayoutEffect(() => {
     const dialog = ref.current;
     dialog?.showModal();
-    dialog?.querySelector<HTMLElement>("input:enabled:not([readonly]), select:enabled, textarea")?.focus();
+    if (dialog) focusFirst(dialog);
     return () => dialog?.close();
   }, []);
 
@@ -70,9 +84,14 @@ export function Dialog({ title, onClose, wide, children }: DialogProps) {
     <dialog ref={ref} class={classes(wide && "wide")} aria-label={title} onCancel={onCancel} onClose={onClosed}>
       <div class="dialog-header">
         <h2>{title}</h2>
-        {onClose && <Button label={t`Close`} icon={X} iconOnly run={onClose} />}
+        {onClose && !readOnly && <Button label={t`Close`} icon={X} iconOnly run={onClose} />}
       </div>
       {children}
+      {onClose && readOnly && (
+        <div class="dialog-footer">
+          <Button label={t`Close`} run={onClose} />
+        </div>
+      )}
     </dialog>
   );
 }

@@ -1,27 +1,21 @@
-import { signal, useSignal } from "@preact/signals";
-import { ArrowDown, ArrowUp, Ellipsis } from "lucide-preact";
+import { useSignal } from "@preact/signals";
+import { ArrowDown, ArrowUp, ChevronRight, Ellipsis } from "lucide-preact";
 import type { ComponentChildren } from "preact";
-import { useLayoutEffect, useRef, useState } from "preact/hooks";
+import { useContext, useLayoutEffect, useRef, useState } from "preact/hooks";
 import type { Query } from "@/api";
-import { compareText } from "@/lib/format";
 import { t } from "@/lib/i18n";
+import { linkParams } from "@/state/route";
 import { type Action, Button, classes, perform } from "./Button";
 import { Card, Empty, Loaded } from "./display";
 import { Menu, openContextMenu } from "./Menu";
+import { Name } from "./Name";
+import { Time } from "./Time";
+import { type Column, cellValue, filterRows, type Grouping, type Line, linesOf, sortRows } from "./tableRows";
+import { useFit } from "./useFit";
+import { InPage, useLinkState, useSelection } from "./useTableState";
 import { useVirtual } from "./useVirtual";
 
-export interface Column<T> {
-  title: string;
-  /** The property or function that gives the value to sort, filter and (without `render`) show. */
-  value?: (keyof T & string) | ((row: T) => unknown);
-  render?: (row: T) => ComponentChildren;
-  /** On phones, show the value after the others, and offer no sorting by it. */
-  secondary?: boolean;
-  /** Omit the column on phones. Only for values that do not tell rows apart. */
-  wideOnly?: boolean;
-  /** Wrap long text. */
-  wrap?: boolean;
-}
+export type { Column };
 
 type RowKey<T> = (row: T) => string | number;
 
@@ -40,6 +34,11 @@ export interface TableProps<T> {
   toolbar?: ComponentChildren;
   /** Adds check boxes, and renders toolbar controls for the checked rows that match the filter. */
   bulk?: (selected: T[]) => ComponentChildren;
+  grouping?: Grouping<T>;
+  /** The order of the rows has a meaning, as in a tree, so the headings do not sort. */
+  ordered?: boolean;
+  /** Return true for a row that is switched off. */
+  isDimmed?: (row: T) => boolean;
   empty?: string;
 }
 
@@ -50,11 +49,8 @@ const ROW_HEIGHTS = { normal: 36, compact: 28, phone: 76 };
 const VIRTUAL_ABOVE = 100;
 const FILTER_ABOVE = 8;
 
-const PHONE = matchMedia("(max-width: 760px)");
-const isPhone = signal(PHONE.matches);
-PHONE.addEventListener("change", () => {
-  isPhone.value = PHONE.matches;
-});
+/** Groups start out closed in a table with more rows. */
+const OPEN_GROUPS_UP_TO = 30;
 
 /** Give a cell whose content is cut off a tooltip with all of it. */
 function titleIfClipped({ target }: Event) {
@@ -62,12 +58,10 @@ function titleIfClipped({ target }: Event) {
   if (cell) cell.title = cell.scrollWidth > cell.clientWidth ? (cell.textContent ?? "") : "";
 }
 
-function cellValue<T>({ value }: Column<T>, row: T): unknown {
-  return (typeof value === "function" ? value(row) : value && row[value]) ?? "";
-}
-
-function compare(a: unknown, b: unknown): number {
-  return typeof a === "number" && typeof b === "number" ? a - b : compareText(String(a), String(b));
+function renderCell<T>(column: Column<T>, row: T): ComponentChildren {
+  if (column.render) return column.render(row);
+  if (!column.time) return String(cellValue(column, row));
+  return <Time at={Number(cellValue(column, row))} none={column.time === true ? undefined : column.time} />;
 }
 
 function editOnDoubleClick(event: MouseEvent, actions: Action[] = []) {
@@ -95,37 +89,43 @@ export function Table<T>({
   compact,
   toolbar,
   bulk,
+  grouping,
+  ordered,
+  isDimmed,
   empty = t`No entries.`,
 }: TableProps<T> & KeyedIfActive<T>) {
-  const [filter, setFilter] = useState("");
-  const [sort, setSort] = useState({ title: "", direction: 1 });
-  const [checked, setChecked] = useState(new Set<unknown>());
+  const [filter, setFilter] = useLinkState(title, "filter");
+  // The title of a column, after a minus sign for descending order.
+  const [sort, setSort] = useLinkState(title, "sort");
+  const { checked, select, toggle } = useSelection(title, bulk && rowKey && query.data?.map(rowKey));
+  const [toggledGroups, setToggledGroups] = useState<string[]>([]);
+  const wanted = useContext(InPage) && linkParams.value.get("row");
   const scroller = useRef<HTMLDivElement>(null);
 
   const all = query.data ?? [];
-  const needle = filter.trim().toLowerCase();
-  const rows = all.filter(
-    (row) => !needle || columns.some((column) => String(cellValue(column, row)).toLowerCase().includes(needle)),
-  );
-  const sorted = columns.find((column) => column.title === sort.title);
-  if (sorted) rows.sort((a, b) => sort.direction * compare(cellValue(sorted, a), cellValue(sorted, b)));
+  const sorted = columns.find((column) => column.title === sort.replace(/^-/, ""));
+  const sortDirection = sort.startsWith("-") ? -1 : 1;
+  const rows = sortRows(filterRows(all, columns, filter, grouping), sorted, sortDirection);
+  const lines = linesOf(rows, grouping, (group) => rows.length <= OPEN_GROUPS_UP_TO !== toggledGroups.includes(group));
   const selected = rows.filter((row) => checked.has(rowKey?.(row)));
-  const isVirtual = rows.length > VIRTUAL_ABOVE;
-  const rowHeight = ROW_HEIGHTS[isPhone.value ? "phone" : compact ? "compact" : "normal"];
-  const virtual = useVirtual(scroller, isVirtual ? rows.length : 0, rowHeight);
+  const isVirtual = lines.length > VIRTUAL_ABOVE;
+  const { layout, isCards } = useFit(scroller, `${columns.length} ${rows.length > 0}`);
+  const rowHeight = ROW_HEIGHTS[isCards ? "phone" : compact ? "compact" : "normal"];
+  const virtual = useVirtual(scroller, isVirtual ? lines.length : 0, rowHeight);
   const rowActions = actions ?? menu;
+
+  // A search result links to its row.
+  const found = wanted ? lines.findIndex((line) => "row" in line && String(rowKey?.(line.row)) === wanted) : -1;
+  useLayoutEffect(() => {
+    if (found >= 0 && isVirtual) virtual.scrollTo(found);
+    scroller.current?.querySelector(".found")?.scrollIntoView({ block: "center" });
+  }, [found >= 0, wanted]);
 
   // The context menu is outside the table, and follows its row through this signal.
   const latest = useSignal({ all, rowActions });
   useLayoutEffect(() => {
     latest.value = { all, rowActions };
   });
-
-  // A new row with the key of a removed one, such as a guest with a reused ID, must not start out checked.
-  useLayoutEffect(() => {
-    const kept = checked.size && rowKey ? all.map(rowKey).filter((key) => checked.has(key)) : [];
-    if (kept.length < checked.size) setChecked(new Set(kept));
-  }, [query.data]);
 
   function latestActions(key: unknown): Action[] {
     const { all, rowActions } = latest.value;
@@ -141,22 +141,34 @@ export function Table<T>({
     openContextMenu(event, element, label, () => latestActions(rowKey?.(row)));
   }
 
-  function toggle(key: unknown) {
-    const next = new Set(checked);
-    if (!next.delete(key)) next.add(key);
-    setChecked(next);
+  function renderGroup({ group, rows, isOpen }: Exclude<Line<T>, { row: T }>, index: number) {
+    const others = toggledGroups.filter((name) => name !== group);
+    const onClick = () => setToggledGroups(toggledGroups.includes(group) ? others : [...others, group]);
+    return (
+      <tr key={group} class="group" aria-rowindex={index + 2}>
+        <td colSpan={columns.length + Number(Boolean(rowActions))}>
+          <div>
+            <button type="button" aria-expanded={isOpen} onClick={onClick}>
+              <ChevronRight />
+              <Name text={group} />
+            </button>
+            {grouping?.summary(rows)}
+          </div>
+        </td>
+      </tr>
+    );
   }
 
   function renderHeading(column: Column<T>) {
-    const direction = column === sorted ? sort.direction : 0;
+    const direction = column === sorted ? sortDirection : 0;
     return (
       <th
         key={column.title}
-        class={classes((column.secondary || column.wideOnly || !column.value) && "secondary")}
+        class={classes((column.secondary || !column.value || ordered) && "detail", column.wideOnly && "wide-only")}
         aria-sort={direction ? (direction > 0 ? "ascending" : "descending") : undefined}
       >
-        {column.value ? (
-          <button type="button" onClick={() => setSort({ title: column.title, direction: -direction || 1 })}>
+        {column.value && !ordered ? (
+          <button type="button" onClick={() => setSort(`${direction > 0 ? "-" : ""}${column.title}`)}>
             {column.title}
             {direction > 0 && <ArrowUp />}
             {direction < 0 && <ArrowDown />}
@@ -169,11 +181,14 @@ export function Table<T>({
   }
 
   function renderRow(index: number) {
-    const row = rows[index];
+    const line = lines[index];
+    if ("group" in line) return renderGroup(line, index);
+    const { row } = line;
     const key = rowKey?.(row) ?? index;
     return (
       <tr
         key={key}
+        class={classes(index === found && "found", isDimmed?.(row) && "off")}
         aria-rowindex={index + 2}
         onDblClick={(event) => editOnDoubleClick(event, actions?.(row))}
         onContextMenu={(event) => onContextMenu(event, row)}
@@ -184,7 +199,7 @@ export function Table<T>({
               type="checkbox"
               aria-label={t`Select ${key}`}
               checked={checked.has(key)}
-              onChange={() => toggle(key)}
+              onClick={({ shiftKey }) => toggle(key, shiftKey && rowKey ? rows.map(rowKey) : undefined)}
             />
           </td>
         )}
@@ -193,12 +208,12 @@ export function Table<T>({
             key={column.title}
             class={classes(
               position ? (column.secondary ? "detail" : "value") : "lead",
-              column.wideOnly && "secondary",
+              column.wideOnly && "wide-only",
               column.wrap && !isVirtual && "wrap",
             )}
             data-title={columns.length > 2 ? column.title : undefined}
           >
-            {column.render ? column.render(row) : String(cellValue(column, row))}
+            {renderCell(column, row)}
           </td>
         ))}
         {rowActions && (
@@ -238,9 +253,9 @@ export function Table<T>({
       </Loaded>
       {rows.length > 0 && (
         // biome-ignore lint/a11y/noNoninteractiveTabindex: keyboard users must be able to scroll
-        <div ref={scroller} class={classes("table", isVirtual && "virtual", compact && "compact")} tabIndex={0}>
+        <div ref={scroller} class={classes("table", layout, isVirtual && "virtual", compact && "compact")} tabIndex={0}>
           <table
-            aria-rowcount={rows.length + 1}
+            aria-rowcount={lines.length + 1}
             style={{ "--row-height": `${rowHeight}px`, "--columns": columns.length }}
             onPointerOver={titleIfClipped}
           >
@@ -252,9 +267,7 @@ export function Table<T>({
                       type="checkbox"
                       aria-label={t`Select all`}
                       checked={selected.length === rows.length}
-                      onChange={(event) =>
-                        setChecked(new Set(event.currentTarget.checked && rowKey ? rows.map(rowKey) : []))
-                      }
+                      onChange={(event) => select(event.currentTarget.checked && rowKey ? rows.map(rowKey) : [])}
                     />
                   </th>
                 )}
@@ -268,7 +281,7 @@ export function Table<T>({
             </thead>
             <tbody>
               {isVirtual && <tr class="spacer" style={{ height: virtual.before }} />}
-              {(isVirtual ? virtual.indexes : [...rows.keys()]).map(renderRow)}
+              {(isVirtual ? virtual.indexes : [...lines.keys()]).map(renderRow)}
               {isVirtual && <tr class="spacer" style={{ height: virtual.after }} />}
             </tbody>
           </table>

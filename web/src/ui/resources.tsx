@@ -1,16 +1,17 @@
 /** Icons and links for nodes, guests and storages. */
 
-import { Box, Database, FileBox, type LucideIcon, Monitor, Server } from "lucide-preact";
+import { Box, Database, FileBox, Folder, type LucideIcon, Monitor, Server } from "lucide-preact";
 import type { Resource } from "@/api";
 import { resourceLink, resourceName } from "@/state";
 import { classes } from "./Button";
 import { Name } from "./Name";
 import { resourceTitle, resourceTone } from "./ResourceStatus";
 
-const ICONS: Record<string, LucideIcon> = { qemu: Monitor, lxc: Box, node: Server, storage: Database };
+const ICONS: Record<string, LucideIcon> = { qemu: Monitor, lxc: Box, node: Server, storage: Database, pool: Folder };
 
 export function ResourceIcon({ resource }: { resource: Resource }) {
   const Icon = resource.template ? FileBox : ICONS[resource.type];
+  if (resource.type === "pool") return <Icon />;
   return (
     <span class={`resource-icon ${resource.type} ${resourceTone(resource)}`} title={resourceTitle(resource)}>
       <Icon />

@@ -137,7 +137,7 @@ export function TaskTable(props: Pick<TableProps<Task>, "title" | "query" | "too
         },
         { title: t`Node`, value: "node", secondary: true },
         { title: t`User`, value: "user", wideOnly: true },
-        { title: t`Started`, value: (task) => dateTime(task.starttime) },
+        { title: t`Started`, value: (task) => task.starttime, time: true },
         {
           title: t`Duration`,
           render: (task) => duration(task.endtime && task.endtime - task.starttime),

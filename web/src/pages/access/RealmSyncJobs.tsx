@@ -1,11 +1,11 @@
 /** The jobs that sync LDAP and Active Directory realms on a schedule. */
 
 import { get, post, type Row, url } from "@/api";
-import { dateTime, splitList } from "@/lib/format";
+import { splitList } from "@/lib/format";
 import { c, t } from "@/lib/i18n";
 import { needs } from "@/state";
 import { CrudTable, type Field, labelled, runRequest, updateParams, type Values } from "@/ui";
-import { LastResult } from "../backup/results";
+import { LastResult, NEXT_RUN } from "../backup/results";
 
 type Job = Row<"/cluster/jobs/realm-sync">;
 
@@ -67,6 +67,7 @@ export function RealmSyncJobs() {
       noun={c("item").t`sync job`}
       path={PATH}
       idKey="id"
+      switchKey="enabled"
       createAtItem
       disabled={needsToSync()}
       locked={({ realm }) => needsToSync(realm)}
@@ -86,13 +87,7 @@ export function RealmSyncJobs() {
         { title: t`Realm`, value: "realm" },
         { title: t`Schedule`, value: "schedule", secondary: true },
         { title: t`Last result`, value: "last-status", wrap: true, render: (row) => <LastResult row={row} /> },
-        {
-          title: t`Next run`,
-          wrap: true,
-          secondary: true,
-          value: (job) =>
-            job.problem ?? (job["next-run"] ? dateTime(job["next-run"]) : job.enabled ? t`Never` : t`Disabled`),
-        },
+        { ...NEXT_RUN, secondary: true },
       ]}
     />
   );

@@ -1,7 +1,6 @@
 import { Plus } from "lucide-preact";
 import { encode as encodeQr } from "uqr";
 import { del, post, put, type Result, send, url, useApi } from "@/api";
-import { dateTime } from "@/lib/format";
 import { t } from "@/lib/i18n";
 import { session } from "@/state";
 import { Button, Card, Copyable, type Field, Menu, Notice, openForm, showDialog, Table } from "@/ui";
@@ -136,7 +135,7 @@ export function SecondFactors({ userid }: { userid: string }) {
       columns={[
         { title: t`Type`, value: ({ type }) => KINDS[type] ?? type },
         { title: t`Description`, value: "description" },
-        { title: t`Added`, value: ({ created }) => dateTime(created), secondary: true },
+        { title: t`Added`, value: ({ created }) => created, time: true, secondary: true },
       ]}
     />
   );

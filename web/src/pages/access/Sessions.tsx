@@ -1,5 +1,4 @@
 import { del, type Row, url, useApi } from "@/api";
-import { dateTime } from "@/lib/format";
 import { t } from "@/lib/i18n";
 import { Badge, confirmAction, Table } from "@/ui";
 
@@ -34,7 +33,7 @@ export default function Sessions() {
         },
         { title: t`Address`, value: ({ from }) => from.replace("::ffff:", "") },
         { title: t`Node`, value: "node", secondary: true },
-        { title: t`Last used`, value: (entry) => dateTime(entry["last-used"]), secondary: true },
+        { title: t`Last used`, value: (entry) => entry["last-used"], time: true, secondary: true },
       ]}
     />
   );

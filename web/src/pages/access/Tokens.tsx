@@ -1,6 +1,6 @@
 import { Plus } from "lucide-preact";
 import { del, get, post, put, type Result, url, useQuery } from "@/api";
-import { dateTime, yesNo } from "@/lib/format";
+import { yesNo } from "@/lib/format";
 import { t } from "@/lib/i18n";
 import { canAnywhere, route, session } from "@/state";
 import {
@@ -129,7 +129,7 @@ export default function Tokens() {
       columns={[
         { title: t`Token`, value: "id", wrap: true },
         { title: t`Separate privileges`, value: ({ privsep }) => yesNo(privsep), secondary: true },
-        { title: t`Expires`, value: ({ expire }) => (expire ? dateTime(expire) : t`Never`), secondary: true },
+        { title: t`Expires`, value: "expire", time: t`Never`, secondary: true },
         { title: t`Comment`, value: "comment", secondary: true, wrap: true },
       ]}
     />

@@ -1,8 +1,8 @@
 import { get, type Result, type Row, url } from "@/api";
-import { dateTime, splitList } from "@/lib/format";
+import { splitList } from "@/lib/format";
 import { c, t } from "@/lib/i18n";
-import { canAnywhere } from "@/state";
-import { CrudTable, type Field, listOptions, overwriteParams, Status, showDialog, type Values } from "@/ui";
+import { canAnywhere, session } from "@/state";
+import { CrudTable, type Field, listOptions, overwriteParams, showDialog, type Values } from "@/ui";
 import { changePassword, SecondFactors } from "./Security";
 
 type User = Row<"/access/users">;
@@ -45,6 +45,8 @@ export default function Users() {
       path="/access/users"
       params={{ full: 1 }}
       idKey="userid"
+      switchKey="enable"
+      cannotSwitch={({ userid }) => userid === session.value?.user && t`This would log you out`}
       disabled={disabled}
       load={load}
       fields={(user) => (user ? DETAILS : [...IDENTITY, ...DETAILS])}
@@ -66,14 +68,10 @@ export default function Users() {
       ]}
       columns={[
         { title: t`User`, value: "userid" },
-        {
-          title: t`Status`,
-          value: "enable",
-          render: (user) => <Status value={user.enable ? "enabled" : "disabled"} />,
-        },
+
         { title: t`Name`, value: (user) => [user.firstname, user.lastname].join(" ").trim(), secondary: true },
         { title: t`Groups`, value: (user) => splitList(user.groups).join(", "), secondary: true },
-        { title: t`Expires`, value: (user) => (user.expire ? dateTime(user.expire) : t`Never`), secondary: true },
+        { title: t`Expires`, value: "expire", time: t`Never`, secondary: true },
         { title: t`Comment`, value: "comment", secondary: true, wrap: true },
       ]}
     />

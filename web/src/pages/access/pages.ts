@@ -15,7 +15,6 @@ import type { Pages } from "@/pages/registry";
 import { canAnywhere } from "@/state";
 
 const forUsersWith = (...privileges: string[]) => ({
-  group: t`Access`,
   visible: () => canAnywhere("Sys.Audit", ...privileges),
 });
 const permissions = {

@@ -1,5 +1,5 @@
 import type { ComponentChildren } from "preact";
-import { del, get, type Params, post, put, type Row, type Storage, url, useApi } from "@/api";
+import { del, type Guest, get, type Params, post, put, type Row, type Storage, url, useApi } from "@/api";
 import { bytes, dateTime } from "@/lib/format";
 import { t } from "@/lib/i18n";
 import { stateLabel } from "@/lib/states";
@@ -9,6 +9,7 @@ import {
   type Action,
   Badge,
   Button,
+  Card,
   confirmAction,
   Menu,
   Notice,
@@ -25,14 +26,8 @@ import { loadOptions } from "./fields";
 import { restore } from "./Restore";
 import { restoreConfig } from "./restoreConfig";
 import { restoreDisk } from "./restoreDisk";
-import { type Backup, backupPlaces, placeOf, useBackups } from "./sources";
-
-const isVm = ({ format }: Backup) => format.includes("vm");
-
-function guestOf({ vmid, volid, "deleted-guest": deleted }: Backup) {
-  if (!deleted) return vmid ?? volid.split("/").at(-1);
-  return `${vmid} ${deleted.name} (${deleted.pool ? t`deleted from pool ${deleted.pool}` : t`deleted`})`;
-}
+import { type Backup, backupPlaces, isVm, placeOf, useBackups } from "./sources";
+import { BY_GUEST, deletedOwner, Timeline } from "./Timeline";
 
 function actions(backup: Backup, vmid?: number): Action[] {
   const storage = backup.source;
@@ -51,7 +46,12 @@ function actions(backup: Backup, vmid?: number): Action[] {
     },
     {
       label: t`Browse files`,
-      run: () => showDialog(t`Files`, <Files path={path} volume={volume} isVm={isVm(backup)} />, true),
+      run: () =>
+        showDialog(
+          backup.vmid ? t`Files of ${BY_GUEST.name(backup)}, ${dateTime(backup.ctime)}` : t`Files of ${volume}`,
+          <Files path={path} volume={volume} isVm={isVm(backup)} />,
+          true,
+        ),
     },
     {
       label: t`Restore one disk`,
@@ -159,13 +159,16 @@ function Verification({ verification }: Backup) {
 interface BackupTableProps {
   /** From `backupPlaces`. */
   places: Storage[][];
-  vmid?: number;
+  guest?: Guest;
   toolbar: ComponentChildren;
 }
 
 /** The backups of one guest in several places, or of all guests in one. */
-export function BackupTable({ places, vmid, toolbar }: BackupTableProps) {
+export function BackupTable({ places, guest, toolbar }: BackupTableProps) {
+  const vmid = guest?.vmid;
   const { data, error } = useBackups(places, vmid);
+  // An ID that a VM has now may have been a container's before.
+  const backups = data?.backups.filter((backup) => !guest || isVm(backup) === (guest.type === "qemu"));
   const sources = new Map(data?.backups.map(({ source }) => [placeOf(source), source]));
   const pruning = [...sources].map(([label, source]) => ({
     label,
@@ -182,9 +185,15 @@ export function BackupTable({ places, vmid, toolbar }: BackupTableProps) {
           ))}
         </Notice>
       )}
+      {guest && backups && backups.length > 1 && (
+        <Card title={t`Timeline`}>
+          <Timeline backups={backups} labelled />
+        </Card>
+      )}
       <Table
         title={t`Backups`}
-        query={{ data: data?.backups, error }}
+        query={{ data: backups, error }}
+        grouping={guest ? undefined : BY_GUEST}
         rowKey={({ source, volid }) => `${placeOf(source)} ${volid}`}
         empty={isPartial ? t`No backups were found in the storages that could be read.` : t`There are no backups.`}
         toolbar={
@@ -197,14 +206,15 @@ export function BackupTable({ places, vmid, toolbar }: BackupTableProps) {
         actions={(backup) => actions(backup, vmid)}
         columns={[
           { title: t`Date`, value: ({ ctime }) => dateTime(ctime) },
-          vmid ? { title: t`Storage`, value: ({ source }) => placeOf(source) } : { title: t`Guest`, value: guestOf },
+          ...(guest ? [{ title: t`Storage`, value: ({ source }: Backup) => placeOf(source) }] : []),
           {
             title: t`Notes`,
             value: "notes",
             wrap: true,
-            render: ({ notes, protected: isProtected }) => (
+            render: (backup) => (
               <>
-                {notes} {Boolean(isProtected) && <Badge tone="info">{t`Protected`}</Badge>}
+                {backup.notes} {Boolean(backup.protected) && <Badge tone="info">{t`Protected`}</Badge>}{" "}
+                {guest && backup["deleted-guest"] && <span class="warning">{deletedOwner(backup)}</span>}
               </>
             ),
           },

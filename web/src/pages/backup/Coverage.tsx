@@ -1,8 +1,7 @@
 import { type Row, useApi } from "@/api";
-import { dateTime } from "@/lib/format";
 import { t } from "@/lib/i18n";
-import { Badge, Table } from "@/ui";
-import { LastResult, lastSuccess } from "./results";
+import { Badge, Table, Time } from "@/ui";
+import { LAST_SUCCESS, LastResult } from "./results";
 
 type Covered = Row<"/cluster/backup-info/guests">;
 
@@ -24,14 +23,14 @@ export function Coverage({ vmid }: { vmid?: number }) {
           render: ({ jobs }) => jobs.join(", ") || <Badge tone="warning">{t`No job`}</Badge>,
         },
         { title: t`Last result`, value: "last-status", wrap: true, render: (row) => <LastResult row={row} /> },
-        { title: t`Last success`, value: "last-success", render: lastSuccess },
+        LAST_SUCCESS,
         {
           title: t`Last successful restore test`,
           value: "restored",
           wrap: true,
           render: (row) => (
             <>
-              {row.restored ? dateTime(row.restored) : t`Never`}{" "}
+              <Time at={row.restored} none={t`Never`} />{" "}
               {row.error && (
                 <>
                   <Badge tone="error">{t`Latest failed`}</Badge> {row.error}

@@ -10,7 +10,7 @@ export default function GuestBackups({ guest }: { guest: Guest }) {
     <>
       <BackupTable
         places={backupPlaces(guest.node)}
-        vmid={guest.vmid}
+        guest={guest}
         toolbar={<Button {...backUpAction(guest)} primary />}
       />
       <Coverage vmid={guest.vmid} />

@@ -1,5 +1,4 @@
 import { get, type Params, type Row, url, useApi } from "@/api";
-import { dateTime } from "@/lib/format";
 import { c, t } from "@/lib/i18n";
 import { needs } from "@/state";
 import {
@@ -15,7 +14,7 @@ import {
 import { Coverage } from "./Coverage";
 import { type BackupOptions, backupFields, backupStorages, OPTIONS_PATH } from "./fields";
 import { showIncludedVolumes } from "./IncludedVolumes";
-import { LastResult, lastSuccess } from "./results";
+import { LAST_SUCCESS, LastResult, NEXT_RUN } from "./results";
 import { runNow } from "./runNow";
 import { UpkeepJobs } from "./UpkeepJobs";
 
@@ -59,6 +58,7 @@ export default function Jobs() {
         noun={c("item").t`backup job`}
         path="/cluster/backup"
         idKey="id"
+        switchKey="enabled"
         disabled={disabled}
         fields={(job) => (options ? fields(options, job) : [])}
         load={load}
@@ -78,12 +78,8 @@ export default function Jobs() {
           { title: t`Storage`, value: (job) => job.storage ?? "local", secondary: true },
           { title: t`Guests`, value: (job) => job.guests.length, secondary: true },
           { title: t`Last result`, value: "last-status", wrap: true, render: (row) => <LastResult row={row} /> },
-          { title: t`Last success`, value: "last-success", render: lastSuccess },
-          {
-            title: t`Next run`,
-            wrap: true,
-            value: (job) => job.problem ?? (job["next-run"] ? dateTime(job["next-run"]) : t`Never`),
-          },
+          LAST_SUCCESS,
+          NEXT_RUN,
         ]}
       />
       <UpkeepJobs options={options} disabled={disabled} />

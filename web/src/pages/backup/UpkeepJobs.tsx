@@ -1,11 +1,10 @@
 /** The jobs that verify stored backups and copy them to a second repository. */
 
 import type { Params, Row } from "@/api";
-import { dateTime } from "@/lib/format";
 import { c, t, verbatim } from "@/lib/i18n";
 import { CrudTable, type Field, guestOptions, nodeOptions, optionFields } from "@/ui";
 import { type BackupOptions, backupStorages } from "./fields";
-import { LastResult, lastSuccess } from "./results";
+import { LAST_SUCCESS, LastResult, NEXT_RUN } from "./results";
 import { runNow } from "./runNow";
 
 type Job = Row<"/cluster/jobs/copy"> & Params;
@@ -44,6 +43,7 @@ export function UpkeepJobs({ options, disabled }: { options?: BackupOptions; dis
       noun={TEXTS[kind].noun}
       path={`/cluster/jobs/${kind}`}
       idKey="id"
+      switchKey="enabled"
       disabled={disabled}
       fields={() => (options ? fields(options, kind) : [])}
       removal={({ id }) => t`${id} no longer runs. No backup is removed.`}
@@ -59,12 +59,8 @@ export function UpkeepJobs({ options, disabled }: { options?: BackupOptions; dis
         { title: t`Schedule`, value: "schedule", secondary: true },
         { title: t`Storage`, value: (job) => (job.target ? t`${job.storage} to ${job.target}` : job.storage) },
         { title: t`Last result`, value: "last-status", wrap: true, render: (row) => <LastResult row={row} /> },
-        { title: t`Last success`, value: "last-success", render: lastSuccess, secondary: true },
-        {
-          title: t`Next run`,
-          wrap: true,
-          value: (job) => job.problem ?? (job["next-run"] ? dateTime(job["next-run"]) : t`Never`),
-        },
+        { ...LAST_SUCCESS, secondary: true },
+        NEXT_RUN,
       ]}
     />
   );

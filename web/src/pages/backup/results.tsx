@@ -1,8 +1,7 @@
 import type { Row } from "@/api";
-import { dateTime } from "@/lib/format";
 import { t } from "@/lib/i18n";
 import { stateLabel } from "@/lib/states";
-import { Badge } from "@/ui";
+import { Badge, type Column, Time } from "@/ui";
 
 type Results = Pick<Row<"/cluster/backup-info/guests">, "last-run" | "last-status" | "last-message" | "last-success">;
 
@@ -13,9 +12,18 @@ export function LastResult({ row }: { row: Results }) {
   return (
     <>
       <Badge tone={status === "ok" ? "ok" : status === "warning" ? "warning" : "error"}>{stateLabel(status)}</Badge>{" "}
-      {dateTime(row["last-run"] ?? 0)} {row["last-message"]}
+      <Time at={row["last-run"]} /> {row["last-message"]}
     </>
   );
 }
 
-export const lastSuccess = (row: Results) => (row["last-success"] ? dateTime(row["last-success"]) : t`None`);
+export const LAST_SUCCESS: Column<Results> = { title: t`Last success`, value: "last-success", time: t`None` };
+
+export const NEXT_RUN: Column<{ problem?: string; "next-run"?: number | null }> = {
+  title: t`Next run`,
+  value: "next-run",
+  time: true,
+  wrap: true,
+  render: (job) =>
+    job.problem ? <span class="field-error">{job.problem}</span> : <Time at={job["next-run"]} none={t`Never`} />,
+};

@@ -9,6 +9,8 @@ import { nodeOffline, storagePath, storages } from "@/state";
 /** A backup, and the storage through which it was read. */
 export type Backup = Row<"/nodes/{node}/storage/{storage}/content"> & { source: Storage };
 
+export const isVm = ({ format }: Backup) => format.includes("vm");
+
 export const placeOf = ({ storage, node, shared }: Storage) => (shared ? storage : t`${storage} on ${node}`);
 
 const isUsable = (storage: Storage) => storage.status === "available" && !nodeOffline(storage.node);

@@ -4,7 +4,7 @@ import { parseProperties } from "@/lib/properties";
 import { can, guestPath, link, needs } from "@/state";
 import { Badge, Card, isChecked, openForm, type Values } from "@/ui";
 import { ROLLBACK_SECONDS, type Target } from "./fields";
-import { Switch } from "./Switch";
+import { Switch } from "@/ui";
 
 const CLUSTER_OPTIONS = "/cluster/firewall/options";
 

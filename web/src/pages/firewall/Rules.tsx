@@ -18,7 +18,7 @@ import {
   type Values,
 } from "@/ui";
 import { ruleFields, type Target } from "./fields";
-import { Switch } from "./Switch";
+import { Switch } from "@/ui";
 import "@/styles/admin.css";
 
 type Rule = Values & { pos: number; errors?: Record<string, string> };

@@ -35,6 +35,11 @@ function asTree(snapshots: Snapshot[]): TreeEntry[] {
   return sorted.filter(({ parent }) => !names.has(parent)).flatMap((root) => visit(root, 0));
 }
 
+export const SNAPSHOT_FIELDS: Field[] = [
+  { name: "snapname", label: t`Name`, required: true, wide: true, hint: NAME_RULE, validate: nameError },
+  DESCRIPTION,
+];
+
 export async function takeSnapshot(guest: Guest) {
   type Support = Result<"/nodes/{node}/qemu/{vmid}/feature">;
   // Without an answer, the request itself reports any problem.
@@ -44,8 +49,7 @@ export async function takeSnapshot(guest: Guest) {
     submitLabel: t`Take snapshot`,
     blocked: () => support?.reason,
     fields: [
-      { name: "snapname", label: t`Name`, required: true, wide: true, hint: NAME_RULE, validate: nameError },
-      DESCRIPTION,
+      ...SNAPSHOT_FIELDS,
       {
         name: "vmstate",
         label: t`Include RAM`,
@@ -148,6 +152,7 @@ export default function Snapshots({ guest }: { guest: Guest }) {
   return (
     <Table<TreeEntry>
       title={t`Snapshots`}
+      ordered
       query={{ data: data && (data.length > 1 ? asTree(data) : []), error }}
       rowKey={({ name }) => name}
       actions={(snapshot) => actions(guest, snapshot)}
@@ -163,7 +168,7 @@ export default function Snapshots({ guest }: { guest: Guest }) {
       }
       columns={[
         { title: t`Name`, value: "name", render: Name },
-        { title: t`Taken`, render: ({ snaptime }) => dateTime(snaptime), secondary: true },
+        { title: t`Taken`, value: "snaptime", time: true, secondary: true },
         {
           title: t`Description`,
           value: ({ name, description }) => (name === CURRENT ? "" : description),

@@ -1,7 +1,7 @@
 /** Commands that affect all of HA: disarming, the timing profile, and confirming that a node is off. */
 
 import { get, post, put, type Result, send, useApi } from "@/api";
-import { dateTime, duration } from "@/lib/format";
+import { duration } from "@/lib/format";
 import { msgid, plural, t } from "@/lib/i18n";
 import { needs, needsRoot } from "@/state";
 import {
@@ -168,7 +168,7 @@ export function Incidents() {
       query={{ data: data?.records.toReversed(), error }}
       empty={t`No node has paused, killed or reset its guests.`}
       columns={[
-        { title: t`Time`, value: "time", render: ({ time }) => dateTime(time) },
+        { title: t`Time`, value: "time", time: true },
         { title: t`Node`, value: ({ node }) => nodeName(node) },
         { title: t`What happened`, value: "text", wrap: true },
       ]}

@@ -2,7 +2,7 @@ import { get, type Result, type Row, useApi } from "@/api";
 import { splitList } from "@/lib/format";
 import { c, t } from "@/lib/i18n";
 import { guestLabel, guests, haId, needs } from "@/state";
-import { CrudTable, type Field, labelled, Notice, nodeOptions, Status, updateParams, type Values } from "@/ui";
+import { CrudTable, type Field, labelled, Notice, nodeOptions, updateParams, type Values } from "@/ui";
 
 type Rule = Row<"/cluster/ha/rules"> & Values;
 
@@ -93,6 +93,8 @@ export function Rules() {
         noun={c("item").t`rule`}
         path="/cluster/ha/rules"
         idKey="rule"
+        switchKey="disable"
+        switchParams={({ type }) => ({ type })}
         fields={FIELDS}
         disabled={needs("/", "Sys.Console")}
         toUpdate={(values, initial) => ({ type: initial.type, ...updateParams(values, initial) })}
@@ -102,11 +104,6 @@ export function Rules() {
           { title: t`Resources`, value: ({ resources }) => splitList(resources).join(", "), wrap: true },
           { title: t`Constraint`, value: constraint, wrap: true },
           { title: t`Strength`, value: (rule) => (isStrict(rule) ? t`Required` : t`Preferred`), secondary: true },
-          {
-            title: t`Status`,
-            render: ({ disable }) => <Status value={disable ? "disabled" : "enabled"} />,
-            secondary: true,
-          },
         ]}
       />
     </>

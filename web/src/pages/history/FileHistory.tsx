@@ -44,7 +44,7 @@ function Files() {
           value: "path",
           render: ({ path }) => <a href={link("datacenter", "history", path)}>{path}</a>,
         },
-        { title: t`Last change`, value: ({ time }) => dateTime(time) },
+        { title: t`Last change`, value: ({ time }) => time, time: true },
       ]}
     />
   );

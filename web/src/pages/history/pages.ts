@@ -9,7 +9,6 @@ export const pages: Pages = {
   datacenter: [
     {
       ...page,
-      group: t`Activity`,
       visible: () => can("/", "Sys.Modify") && can("/", "Permissions.Modify"),
       load: () => import("./FileHistory"),
     },

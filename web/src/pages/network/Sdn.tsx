@@ -1,188 +1,218 @@
+import { Ellipsis, Globe, Network, Waypoints } from "lucide-preact";
 import { useState } from "preact/hooks";
-import { del, get, post, put, type Result, url, useApi } from "@/api";
-import { yesNo } from "@/lib/format";
-import { c, t } from "@/lib/i18n";
+import { del, get, post, put, type Row, url, useApi, useQuery } from "@/api";
+import { splitList } from "@/lib/format";
+import { c, msgid, plural, t } from "@/lib/i18n";
 import Firewall from "@/pages/firewall/Firewall";
 import { needs } from "@/state";
-import { Button, CrudTable, confirmAction, openForm, Table, type Values } from "@/ui";
+import {
+  type Action,
+  Badge,
+  Button,
+  confirmAction,
+  crudActions,
+  isChecked,
+  Menu,
+  Notice,
+  openForm,
+  Status,
+  Table,
+  type Values,
+} from "@/ui";
 import { SUBNET_FIELDS, VNET_FIELDS, ZONE_FIELDS } from "./fields";
+import { SdnAddresses } from "./SdnAddresses";
+import { BASE, type Branch, type Item, KINDS, loadTree, planned, subnetsPath } from "./sdnTree";
 
-const BASE = "/cluster/sdn";
-type Item = Values & { state?: string; pending?: Values };
+type VnetStatus = Row<"/cluster/sdn/status">;
 
-/** Return a setting as it will be after the next apply. */
-function planned(row: Item, key: string) {
-  const value = row.pending?.[key] ?? row[key];
-  return value === "deleted" ? undefined : value;
-}
-const column = (title: string, key: string, secondary = false) => ({
-  title,
-  secondary,
-  value: (row: Item) => planned(row, key),
-});
-const STATE = { title: t`State`, value: (row: Item) => (row.state ? t`${row.state}, not applied` : t`applied`) };
+const LOOKS = { zone: [Globe, t`Zone`], vnet: [Network, t`Vnet`], subnet: [Waypoints, t`Subnet`] } as const;
+const CHANGES = { new: t`New`, changed: t`Changed`, deleted: t`Removed` };
+
+const cannotChange = () => needs("/sdn", "SDN.Allocate");
 const ranges = (value: unknown) =>
   ((value ?? []) as Values[]).map((range) => `${range["start-address"]}-${range["end-address"]}`);
 
-export default function Sdn() {
-  const [chosen, choose] = useState("");
-  const [filtered, showFirewall] = useState<{ name: string; zone: string }>();
-  const rows = useApi<{ vnet: string; zone: string }[]>(`${BASE}/vnets`).data ?? [];
-  const vnets = rows.map((row) => row.vnet);
-  const vnet = vnets.includes(chosen) ? chosen : vnets[0];
-  const subnets = BASE + url`/vnets/${vnet ?? ""}/subnets`;
-  const status = useApi<Result<"/cluster/sdn/status">>(`${BASE}/status`, undefined, { pollMs: 15_000 });
-  const addresses = useApi<Result<"/cluster/sdn/ipams/{ipam}/status">>(`${BASE}/ipams/pve/status`);
-  const disabled = needs("/sdn", "SDN.Allocate");
-  const shared = {
-    disabled,
-    params: { pending: 1 },
-    locked: (row: Item) => row.state === "deleted" && t`Its removal is pending.`,
-    removal: () => t`It is removed from all nodes when you apply the changes.`,
-  };
-  const apply = () =>
-    confirmAction(t`Apply SDN changes`, t`Traffic on changed vnets is briefly interrupted.`, put(BASE), t`Apply`);
-  const revert = () =>
-    confirmAction(
-      t`Revert SDN changes`,
-      t`Changes that are not applied will be lost.`,
-      post(`${BASE}/rollback`),
-      t`Revert`,
-    );
-  const unlock = () =>
-    confirmAction(
-      t`Release the SDN lock`,
-      t`Do this only if the program that locked the configuration has failed. Its pending changes stay.`,
-      del(`${BASE}/lock`, { force: 1 }),
-      t`Release`,
-    );
-  const reserve = () =>
-    openForm({
-      title: t`Reserve an address`,
-      submitLabel: t`Reserve`,
-      fields: [
-        { name: "vnet", label: t`Vnet`, required: true, options: vnets, default: vnet },
-        { name: "ip", label: t`Address`, required: true },
-        { name: "mac", label: t`MAC address`, hint: t`Leave it empty to keep the address from all guests.` },
-      ],
-      request: ({ vnet, ...values }) =>
-        post(BASE + url`/vnets/${vnet}/ips`, { ...values, zone: rows.find((row) => row.vnet === vnet)?.zone }),
-    });
-  async function loadSubnet(row: Item) {
-    const values = await get<Values>(subnets + url`/${row.subnet}`);
+/** Return the forms of the zones, of the vnets, or of a vnet's subnets. `parent` is the default for a new vnet. */
+function forms(kind: Branch["kind"], parent = "", actions: Action[] = []) {
+  async function loadSubnet({ subnet }: Item) {
+    const values = await get<Values>(subnetsPath(parent) + url`/${subnet}`);
     return { ...values, "dhcp-range": ranges(values["dhcp-range"]) };
   }
+  const vnetFields = VNET_FIELDS.map((field) =>
+    field.name === "zone" && parent ? { ...field, default: parent } : field,
+  );
+  return crudActions<Item>({
+    ...{
+      zone: { noun: c("item").t`zone`, path: `${BASE}/zones`, fields: ZONE_FIELDS },
+      vnet: { noun: c("item").t`vnet`, path: `${BASE}/vnets`, fields: vnetFields, referredAs: "bridge" },
+      subnet: { noun: c("item").t`subnet`, path: subnetsPath(parent), fields: SUBNET_FIELDS, load: loadSubnet },
+    }[kind],
+    idKey: kind,
+    disabled: cannotChange(),
+    actions: () => actions,
+    locked: ({ state }) => state === "deleted" && t`Its removal is pending.`,
+    removal: () => t`It is removed from all nodes when you apply the changes.`,
+  });
+}
+
+function details({ kind, item }: Branch): string {
+  const shown = (key: string, text: (value: unknown) => unknown = String) =>
+    planned(item, key) && text(planned(item, key));
+  const parts = {
+    zone: () => [
+      shown("type", (type) => (type === "simple" ? t`Simple` : String(type).toUpperCase())),
+      shown("bridge", (bridge) => t`on ${bridge}`),
+      shown("dhcp", () => "DHCP"),
+      shown("nodes", (nodes) => t`only on ${splitList(nodes).join(", ")}`),
+    ],
+    vnet: () => [shown("alias"), shown("tag", (tag) => t`Tag ${tag}`)],
+    subnet: () => [
+      shown("gateway", (gateway) => t`Gateway ${gateway}`),
+      isChecked(planned(item, "snat")) && t`Source NAT`,
+      ...ranges(planned(item, "dhcp-range")).map((range) => `DHCP ${range}`),
+    ],
+  };
+  return parts[kind]().filter(Boolean).join(", ");
+}
+
+function renderName({ kind, name }: Branch) {
+  const [Icon] = LOOKS[kind];
+  return (
+    <span class="inline" style={{ paddingLeft: 20 * KINDS.indexOf(kind) }}>
+      <Icon />
+      {name}
+    </span>
+  );
+}
+
+/** The pending change of an object, or else the nodes on which a vnet does not work. */
+function State({ branch: { kind, name, item }, statuses }: { branch: Branch; statuses: VnetStatus[] }) {
+  if (item.state) return <Badge tone="warning">{t`${CHANGES[item.state]}, not applied`}</Badge>;
+  const own = statuses.filter(({ vnet }) => kind === "vnet" && vnet === name);
+  const faulty = own.filter(({ status }) => status !== "available");
+  if (!faulty.length) return own.length ? <Status value="available" /> : null;
   return (
     <>
+      {faulty.map(({ node, status, statusmsg }) => (
+        <div key={node}>
+          <Status value={status} /> {[node, statusmsg].filter(Boolean).join(": ")}
+        </div>
+      ))}
+    </>
+  );
+}
+
+function Changes({ pending }: { pending: Branch[] }) {
+  return (
+    <ul>
+      {pending.map(({ kind, name, item: { state = "new", pending = {} } }) => (
+        <li>
+          {CHANGES[state]}: {LOOKS[kind][1]} <strong>{name}</strong>
+          {state === "changed" && ` (${Object.keys(pending).join(", ")})`}
+        </li>
+      ))}
+    </ul>
+  );
+}
+
+const apply = (pending: Branch[]) =>
+  openForm({
+    title: t`Apply SDN changes`,
+    submitLabel: t`Apply`,
+    intro: (
+      <>
+        {t`Traffic on changed vnets is briefly interrupted.`}
+        {pending.length > 0 && <Changes pending={pending} />}
+      </>
+    ),
+    request: () => put(BASE),
+  });
+
+function PendingBanner({ pending }: { pending: Branch[] }) {
+  const lost = (
+    <>
+      {t`Changes that are not applied will be lost.`}
+      <Changes pending={pending} />
+    </>
+  );
+  const revert = () => confirmAction(t`Revert SDN changes`, lost, post(`${BASE}/rollback`), t`Revert`);
+  return (
+    <Notice tone="warning">
+      <div class="toolbar">
+        <strong class="grow">
+          {plural(pending.length, msgid`# change is not applied yet.`, `# changes are not applied yet.`)}
+        </strong>
+        <Button label={t`Revert`} disabled={cannotChange()} run={revert} />
+        <Button label={t`Apply changes`} primary disabled={cannotChange()} run={() => apply(pending)} />
+      </div>
+    </Notice>
+  );
+}
+
+const unlock = () =>
+  confirmAction(
+    t`Release the SDN lock`,
+    t`Do this only if the program that locked the configuration has failed. Its pending changes stay.`,
+    del(`${BASE}/lock`, { force: 1 }),
+    t`Release`,
+  );
+
+export default function Sdn() {
+  const [filtered, showFirewall] = useState<string>();
+  const tree = useQuery("sdn", loadTree);
+  const status = useApi<VnetStatus[]>(`${BASE}/status`, undefined, { pollMs: 15_000 });
+  const pending = tree.data?.filter(({ item }) => item.state) ?? [];
+  const vnets = tree.data?.filter(({ kind, item }) => kind === "vnet" && item.state !== "deleted") ?? [];
+  const firewall = vnets.find(({ name }) => name === filtered);
+  const disabled = cannotChange();
+
+  function actions({ kind, name, parent, item }: Branch): Action[] {
+    if (kind === "subnet" || item.state === "deleted") return forms(kind, parent).actions(item);
+    const more = kind === "vnet" ? [{ label: t`Show firewall`, run: () => showFirewall(name) }] : [];
+    const { icon: _icon, ...add } = forms(kind === "zone" ? "vnet" : "subnet", name).add;
+    return [add, ...forms(kind, parent, more).actions(item)];
+  }
+
+  return (
+    <>
+      {pending.length > 0 && <PendingBanner pending={pending} />}
       <Table
-        title={t`Status`}
-        query={status}
-        empty={t`Add a zone and a vnet, then apply the changes.`}
+        title={t`Zones, vnets and subnets`}
+        ordered
+        query={{ data: tree.data, error: tree.error ?? status.error }}
+        rowKey={({ kind, name, parent }) =>
+          kind === "subnet" ? `${parent} ${name}` : kind === "zone" ? `zone/${name}` : name
+        }
+        actions={actions}
+        empty={t`Add a zone, then a vnet in it, and apply the changes. Guests use the vnet as their bridge.`}
         toolbar={
           <>
-            <Button label={t`Release lock`} disabled={disabled} run={unlock} />
-            <Button label={t`Revert`} disabled={disabled} run={revert} />
-            <Button label={t`Apply changes`} primary disabled={disabled} run={apply} />
+            <Button {...forms("zone").add} primary={!pending.length} />
+            <Menu
+              label={t`More SDN actions`}
+              icon={Ellipsis}
+              iconOnly
+              actions={[
+                { label: t`Apply again`, disabled, run: () => apply(pending) },
+                { label: t`Release lock`, disabled, run: unlock },
+              ]}
+            />
           </>
         }
         columns={[
-          { title: t`Node`, value: "node" },
-          { title: t`Vnet`, value: "vnet" },
-          { title: t`Status`, value: (row) => row.statusmsg || row.status, wrap: true },
+          { title: t`Name`, value: "name", render: renderName },
+          { title: t`Type`, value: ({ kind }) => LOOKS[kind][1] },
+          { title: t`Details`, value: details, wrap: true, secondary: true },
+          { title: t`Status`, wrap: true, render: (branch) => <State branch={branch} statuses={status.data ?? []} /> },
         ]}
       />
-      <CrudTable<Item>
-        {...shared}
-        title={t`Zones`}
-        path={`${BASE}/zones`}
-        idKey="zone"
-        noun={c("item").t`zone`}
-        fields={ZONE_FIELDS}
-        columns={[
-          column(t`Name`, "zone"),
-          column(t`Type`, "type"),
-          column(t`Nodes`, "nodes", true),
-          column("DHCP", "dhcp", true),
-          STATE,
-        ]}
-      />
-      <CrudTable<Item>
-        {...shared}
-        title={t`Vnets`}
-        referredAs="bridge"
-        path={`${BASE}/vnets`}
-        idKey="vnet"
-        noun={c("item").t`vnet`}
-        fields={VNET_FIELDS}
-        actions={(row) => [
-          { label: t`Show subnets`, run: () => choose(String(row.vnet)) },
-          {
-            label: t`Show firewall`,
-            run: () => showFirewall({ name: String(row.vnet), zone: String(planned(row, "zone")) }),
-          },
-        ]}
-        columns={[
-          column(t`Name`, "vnet"),
-          column(t`Zone`, "zone"),
-          column(t`Tag`, "tag", true),
-          column(t`Description`, "alias", true),
-          STATE,
-        ]}
-      />
-      {filtered && vnets.includes(filtered.name) && (
+      {firewall && (
         <>
-          <h2>{t`Firewall of ${filtered.name}`}</h2>
-          <Firewall key={filtered.name} vnet={filtered} />
+          <h2>{t`Firewall of ${firewall.name}`}</h2>
+          <Firewall key={firewall.name} vnet={{ name: firewall.name, zone: firewall.parent }} />
         </>
       )}
-      {vnet && (
-        <CrudTable<Item>
-          {...shared}
-          key={vnet}
-          title={t`Subnets of ${vnet}`}
-          path={subnets}
-          idKey="subnet"
-          noun={c("item").t`subnet`}
-          fields={SUBNET_FIELDS}
-          load={loadSubnet}
-          columns={[
-            column(t`Subnet`, "cidr"),
-            column(t`Gateway`, "gateway", true),
-            { title: t`Source NAT`, value: (row) => yesNo(planned(row, "snat")), secondary: true },
-            { title: t`DHCP ranges`, value: (row) => ranges(planned(row, "dhcp-range")).join(", "), secondary: true },
-            STATE,
-          ]}
-        />
-      )}
-      <Table
-        title={t`Addresses`}
-        rowKey={({ vnet, ip }) => `${vnet} ${ip}`}
-        query={addresses}
-        empty={t`No address has been assigned.`}
-        toolbar={
-          <Button label={t`Reserve address`} disabled={disabled || (!vnet && t`Add a vnet first`)} run={reserve} />
-        }
-        columns={[
-          { title: t`Address`, value: "ip" },
-          { title: t`Vnet`, value: "vnet" },
-          { title: t`Guest`, value: "vmid" },
-          { title: t`MAC address`, value: "mac", secondary: true },
-        ]}
-        actions={({ vnet, zone, ip }) => [
-          {
-            label: t`Release`,
-            disabled,
-            danger: true,
-            run: () =>
-              confirmAction(
-                t`Release ${ip}`,
-                t`Another guest may get this address.`,
-                del(BASE + url`/vnets/${vnet}/ips`, { zone, ip }),
-                t`Release`,
-              ),
-          },
-        ]}
-      />
+      {vnets.length > 0 && <SdnAddresses vnets={vnets} disabled={disabled} />}
     </>
   );
 }

@@ -39,11 +39,12 @@ export function AcmePlugins() {
       path={PLUGINS}
       params={{ type: "dns" }}
       idKey="plugin"
+      switchKey="disable"
       empty={t`With a DNS plugin, a node gets a certificate without being reachable from the internet.`}
       columns={[
         { title: t`Name`, value: "plugin" },
         { title: t`Provider`, value: "api" },
-        { title: t`State`, value: (row) => row.problem ?? (row.disable ? t`Disabled` : t`Enabled`), wrap: true },
+        { title: t`Problem`, value: "problem", wrap: true },
       ]}
       fields={FIELDS}
       toCreate={({ plugin, ...values }) => ({ ...encoded(values), id: plugin, type: "dns" })}

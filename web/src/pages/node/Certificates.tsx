@@ -263,7 +263,7 @@ export default function Certificates({ node }: { node: string }) {
         columns={[
           { title: t`File`, value: "filename" },
           { title: t`Subject`, value: "subject", wrap: true, secondary: true },
-          { title: t`Expires`, value: ({ notafter }) => dateTime(notafter).slice(0, 10) },
+          { title: t`Expires`, value: ({ notafter }) => notafter, time: true },
         ]}
       />
       {can("/", "Sys.Modify") && <Acme path={path} />}

@@ -1,5 +1,5 @@
 import { type Guest, get, post, type Result, type Row, url, useApi } from "@/api";
-import { dateTime, duration } from "@/lib/format";
+import { duration } from "@/lib/format";
 import { c, t } from "@/lib/i18n";
 import { needs } from "@/state";
 import { CrudTable, type Field, guestOptions, labelled, nodeOptions, runRequest, Status, showDialog } from "@/ui";
@@ -57,6 +57,7 @@ export default function Replication({ guest }: { guest?: Guest }) {
       path={PATH}
       params={params}
       idKey="id"
+      switchKey="disable"
       disabled={guest && needs(`/vms/${guest.vmid}`, "VM.Replicate")}
       locked={(job) => mayChange(job) || (job.remove_job && t`The job is being removed.`)}
       fields={fields(guest)}
@@ -79,7 +80,7 @@ export default function Replication({ guest }: { guest?: Guest }) {
           title: t`Replica age`,
           value: (job) => (job.last_sync ? duration(Math.max(0, Date.now() / 1000 - job.last_sync)) : t`No replica`),
         },
-        { title: t`Next run`, value: (job) => dateTime(job.next_sync), secondary: true },
+        { title: t`Next run`, value: "next_sync", time: true, secondary: true },
         { title: t`Error`, value: "error", wrap: true, secondary: true },
       ]}
     />

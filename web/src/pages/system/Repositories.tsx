@@ -16,7 +16,7 @@ export default function Repositories({ node }: { node: string }) {
       ))}
       {data?.infos.map(({ path, index, message }) => (
         <Notice key={`${path} ${index}`} tone="warning">
-          In {path}, {message}.
+          {t`In ${path}, ${message}.`}
         </Notice>
       ))}
       <Table

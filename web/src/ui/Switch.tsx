@@ -1,4 +1,4 @@
-import { classes, perform } from "@/ui";
+import { classes, perform } from "./Button";
 
 interface Props {
   label: string;
@@ -16,7 +16,7 @@ export function Switch({ label, hideLabel, on, disabled, set }: Props) {
   }
   return (
     <label class="inline" title={disabled}>
-      <input type="checkbox" checked={on} aria-disabled={Boolean(disabled)} onClick={onClick} />
+      <input type="checkbox" class="switch" checked={on} aria-disabled={Boolean(disabled)} onClick={onClick} />
       <span class={classes(hideLabel && "visually-hidden")}>{label}</span>
     </label>
   );
