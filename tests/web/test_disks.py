@@ -1,5 +1,8 @@
-"""Appliance import, orphaned and reassigned disks, and a node's pools."""
+"""Appliance import, orphaned and reassigned disks, and a node's disks and pools."""
 
+from urllib.parse import parse_qsl, urlsplit
+
+import pytest
 from playwright.sync_api import expect
 
 from kvorum.v1.guest_pb2 import GUEST_KIND_VM
@@ -62,3 +65,74 @@ def test_a_deleted_guest_is_recovered_from_the_trash(ui, api, client):
     ui.submit()
     expect(ui.row("phoenix")).to_have_count(0)
     api.storage("bin").delete()
+
+
+def disk_row(name, **fields):
+    row = {"devpath": f"/dev/{name}", "size": 1 << 40, "type": "ssd", "health": "PASSED", "serial": f"S-{name}"}
+    return row | fields
+
+
+@pytest.fixture
+def sent(ui):
+    """Give n1 disks and a ZFS pool, which no lab has, and collect the requests that would change them."""
+    tree = [
+        {"name": "mirror-0", "children": [{"name": "/dev/sdx1", "state": "ONLINE"}, {"name": "42", "state": "UNAVAIL"}]}
+    ]
+    answers = {
+        "list": [
+            disk_row("sda", used="partitions", mirror="degraded"),
+            disk_row("sdb", used="ext4", health="FAILED", wearout=4),
+            disk_row("sdc"),
+            disk_row("sdd", size=4 << 40),
+        ],
+        "zfs": [{"name": "tank", "health": "DEGRADED", "size": 2, "free": 1}],
+        "zfs/tank": {"name": "tank", "state": "DEGRADED", "errors": "none", "children": tree},
+        "lvm": {"children": []},
+    }
+    requests = []
+
+    def respond(route):
+        request, address = route.request, urlsplit(route.request.url)
+        path = address.path.partition("/disks/")[2]
+        if request.method != "GET":
+            requests.append((request.method, path, dict(parse_qsl(request.post_data or address.query))))
+        route.fulfill(json={"success": 1, "data": answers.get(path, []) if request.method == "GET" else None})
+
+    ui.page.route("**/nodes/n1/disks/**", respond)
+    yield requests
+    ui.page.unroute_all(behavior="ignoreErrors")
+
+
+def test_disks_are_wiped_replaced_and_pooled(ui, sent):
+    ui.go("node/n1/disks")
+    expect(ui.row("/dev/sdb").locator(".badge.error")).to_have_text(["Failed", "96%"])
+    ui.row_action("/dev/sdb", "Wipe")
+    with pytest.raises(AssertionError, match="Type /dev/sdb"):
+        ui.submit({"Type /dev/sdb to confirm": "/dev/sda"})
+    ui.submit({"Type /dev/sdb to confirm": "/dev/sdb"})
+    ui.add("Replace the missing disk", {"New disk": "/dev/sdd"})
+    ui.row_action("/dev/sdc", "Create storage")
+    ui.fill({"Name": "fresh", "Type": "zfs", "Layout": "raidz2"})
+    expect(ui.dialog).to_contain_text("needs at least 4 disks")
+    ui.fill({"Layout": "mirror", "Disks": ["/dev/sdc (1 TiB, S-sdc)", "/dev/sdd (4 TiB, S-sdd)"]})
+    expect(ui.dialog).to_contain_text("about 1 TiB")
+    ui.submit({"Compression": "zstd"})
+    pool = {"name": "fresh", "raidlevel": "mirror", "devices": "/dev/sdc,/dev/sdd", "compression": "zstd"}
+    assert sent == [
+        ("PUT", "wipedisk", {"disk": "/dev/sdb"}),
+        ("POST", "replace", {"disk": "/dev/sdd"}),
+        ("POST", "zfs", pool | {"ashift": "12", "add_storage": "1"}),
+    ]
+
+
+def test_a_zfs_pool_is_repaired_and_removed(ui, sent):
+    ui.go("node/n1/pools")
+    ui.row_action("tank", "Devices")
+    ui.click("Replace", ui.dialog.locator("tbody tr").filter(has_text="UNAVAIL"))
+    ui.submit({"New disk": "/dev/sdc", "Type 42 to confirm": "42"})
+    ui.page.keyboard.press("Escape")
+    ui.edit("tank", {"Wipe its disks": False, "Type tank to confirm": "tank"}, action="Remove")
+    assert sent == [
+        ("POST", "replace", {"disk": "/dev/sdc", "old": "42", "pool": "tank"}),
+        ("DELETE", "zfs/tank", {"cleanup-config": "1", "cleanup-disks": "0"}),
+    ]

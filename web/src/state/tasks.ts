@@ -74,6 +74,13 @@ const TITLES: Record<string, string> = {
   lvmthincreate: t`Create thin pool`,
   zfscreate: t`Create ZFS pool`,
   dircreate: t`Create directory`,
+  lvmremove: t`Remove volume group`,
+  lvmthinremove: t`Remove thin pool`,
+  zfsremove: t`Remove ZFS pool`,
+  dirremove: t`Remove directory`,
+  wipedisk: t`Wipe disk`,
+  diskreplace: t`Rebuild on disk`,
+  zfsinstall: t`Install ZFS`,
 };
 const VERBS: Record<string, string> = {
   shutdown: t`Shut down`,

@@ -1,52 +1,9 @@
-import { get, post, type Result, type Row, url, useApi } from "@/api";
+import { get, type Result, url, useApi } from "@/api";
 import { bytes } from "@/lib/format";
 import { t } from "@/lib/i18n";
-import { STORAGE_NAME } from "@/pages/storage/pickers";
-import { needs } from "@/state";
-import { labelled, openForm, showDialog, Table } from "@/ui";
-
-type Disk = Row<"/nodes/{node}/disks/list">;
-
-function createStorage(node: string, { devpath }: Disk, unused: string[]) {
-  const types = { lvmthin: "LVM-thin", lvm: "LVM", directory: t`Directory`, zfs: "ZFS" };
-  openForm({
-    title: t`Create a storage on ${devpath}`,
-    intro: t`The disk is formatted. A disk that holds data is refused.`,
-    submitLabel: t`Create`,
-    fields: [
-      { name: "name", label: t`Name`, required: true, ...STORAGE_NAME },
-      { name: "type", label: t`Type`, options: labelled(types), default: "lvmthin", required: true },
-      {
-        name: "filesystem",
-        label: t`File system`,
-        options: ["ext4", "xfs"],
-        default: "ext4",
-        when: ({ type }) => type === "directory",
-      },
-      {
-        name: "raidlevel",
-        label: t`Layout`,
-        options: ["single", "mirror", "raid10", "raidz", "raidz2", "raidz3"],
-        default: "single",
-        when: ({ type }) => type === "zfs",
-      },
-      {
-        name: "devices",
-        label: t`Disks`,
-        type: "multiselect",
-        options: unused,
-        default: devpath,
-        when: ({ type }) => type === "zfs",
-      },
-    ],
-    request: ({ type, ...values }) =>
-      post(url`/nodes/${node}/disks/${String(type)}`, {
-        ...values,
-        ...(type !== "zfs" && { device: devpath }),
-        add_storage: 1,
-      }),
-  });
-}
+import { needs, needsRoot } from "@/state";
+import { Badge, Button, Notice, showDialog, Table, type Tone } from "@/ui";
+import { createStorage, type Disk, replaceDisk, wipeDisk } from "./forms";
 
 async function showSmart(node: string, disk: string) {
   const report = await get<Result<"/nodes/{node}/disks/smart">>(url`/nodes/${node}/disks/smart`, { disk });
@@ -56,33 +13,81 @@ async function showSmart(node: string, disk: string) {
 const TYPES: Record<string, string> = { hdd: t`Hard disk`, ssd: "SSD", nvme: "NVMe", partition: t`Partition` };
 // Other usages are names, such as ext4, and keep their spelling.
 const USAGES: Record<string, string> = { partitions: t`Partitions`, mounted: t`Mounted` };
-const HEALTH: Record<string, string> = { PASSED: t`Passed`, FAILED: t`Failed`, UNKNOWN: t`Not reported` };
+const HEALTH: Record<string, [string, Tone]> = {
+  PASSED: [t`Passed`, "ok"],
+  FAILED: [t`Failed`, "error"],
+  UNKNOWN: [t`Not reported`, "neutral"],
+};
+const MIRROR: Record<string, [string, Tone]> = {
+  complete: [t`System mirror`, "ok"],
+  degraded: [t`System mirror, only copy`, "warning"],
+  rebuilding: [t`System mirror, rebuilding`, "warning"],
+  failed: [t`System mirror, failed`, "error"],
+};
+
+const badge = (shown?: [string, Tone]) => shown && <Badge tone={shown[1]}>{shown[0]}</Badge>;
+const usage = ({ used }: Disk) => (used ? (USAGES[used] ?? used) : t`Unused`);
+const health = (disk: Disk) => (disk.parent ? undefined : HEALTH[disk.health]);
+// `wearout` is what is left.
+const wear = ({ wearout }: Disk) => (wearout === undefined ? undefined : 100 - wearout);
+
+function wearBadge(disk: Disk) {
+  const used = wear(disk);
+  return used === undefined ? "" : badge([`${used}%`, used >= 90 ? "error" : "neutral"]);
+}
 
 export default function Disks({ node }: { node: string }) {
   const query = useApi<Disk[]>(url`/nodes/${node}/disks/list`, { "include-partitions": 1 });
-  const unused = (query.data ?? []).filter((disk) => !disk.used).map((disk) => disk.devpath);
+  const disks = query.data ?? [];
+  const unused = disks.filter((disk) => !disk.used);
+  const lacksDisk = disks.flatMap((disk) => disk.mirror ?? []).join() === "degraded";
   return (
-    <Table
-      title={t`Disks`}
-      rowKey={({ devpath }) => devpath}
-      query={query}
-      columns={[
-        { title: t`Device`, value: "devpath" },
-        { title: t`Type`, value: ({ type = "" }) => TYPES[type] ?? type, secondary: true },
-        { title: t`Size`, value: "size", render: (disk) => bytes(disk.size) },
-        { title: t`Usage`, value: ({ used }) => (used ? (USAGES[used] ?? used) : t`Unused`) },
-        { title: t`Health`, value: (disk) => (disk.parent ? "" : (HEALTH[disk.health ?? ""] ?? disk.health)) },
-        { title: t`Model`, value: "model", secondary: true },
-        { title: t`Serial`, value: "serial", secondary: true },
-      ]}
-      actions={(disk) => [
-        { label: "SMART", disabled: needs("/", "Sys.Audit"), run: () => showSmart(node, disk.parent ?? disk.devpath) },
-        {
-          label: t`Create storage`,
-          disabled: disk.used ? t`The disk is in use.` : needs("/", "Sys.Modify"),
-          run: () => createStorage(node, disk, unused),
-        },
-      ]}
-    />
+    <>
+      {lacksDisk && (
+        <Notice tone="error">
+          <p>{t`A disk of the system mirror is missing.`}</p>
+          <Button label={t`Replace the missing disk`} disabled={needsRoot()} run={() => replaceDisk(node, disks, {})} />
+        </Notice>
+      )}
+      <Table
+        title={t`Disks`}
+        rowKey={({ devpath }) => devpath}
+        query={query}
+        columns={[
+          { title: t`Device`, value: "devpath" },
+          { title: t`Type`, value: ({ type = "" }) => TYPES[type] ?? type, secondary: true },
+          { title: t`Size`, value: "size", render: (disk) => bytes(disk.size) },
+          { title: t`Usage`, value: usage, render: (disk) => badge(MIRROR[disk.mirror ?? ""]) ?? usage(disk) },
+          { title: t`Health`, value: (disk) => health(disk)?.[0], render: (disk) => badge(health(disk)) },
+          { title: t`SSD wear`, value: wear, render: wearBadge, secondary: true },
+          { title: t`Model`, value: "model", secondary: true },
+          { title: t`Serial`, value: "serial", secondary: true },
+        ]}
+        actions={(disk) => [
+          {
+            label: "SMART",
+            disabled: needs("/", "Sys.Audit"),
+            run: () => showSmart(node, disk.parent ?? disk.devpath),
+          },
+          {
+            label: t`Create storage`,
+            disabled: disk.used ? t`The disk is in use.` : needs("/", "Sys.Modify"),
+            run: () => createStorage(node, disk, unused),
+          },
+          disk.mirror
+            ? {
+                label: t`Replace`,
+                disabled: disk.mirror === "degraded" ? t`This disk holds the only copy.` : needsRoot(),
+                run: () => replaceDisk(node, disks, { old: disk.devpath }),
+              }
+            : {
+                label: t`Wipe`,
+                danger: true,
+                disabled: disk.mounted ? t`The disk is in use.` : needsRoot(),
+                run: () => wipeDisk(node, disk),
+              },
+        ]}
+      />
+    </>
   );
 }

@@ -1,7 +1,7 @@
-import { post, type Result, url, useApi } from "@/api";
+import { post, put, type Result, url, useApi } from "@/api";
 import { t, verbatim } from "@/lib/i18n";
 import { needs } from "@/state";
-import { Notice, runRequest, Status, Table } from "@/ui";
+import { Button, Notice, openForm, runRequest, Status, Table } from "@/ui";
 
 export default function Repositories({ node }: { node: string }) {
   const route = url`/nodes/${node}/apt/repositories`;
@@ -9,6 +9,23 @@ export default function Repositories({ node }: { node: string }) {
   const rows = data?.files.flatMap(({ path, repositories }) =>
     repositories.map((one, index) => ({ ...one, path, index })),
   );
+  const absent = data?.["standard-repos"].filter(({ status }) => !status) ?? [];
+  const add = () =>
+    openForm({
+      title: t`Add repository`,
+      intro: t`For Kvorum's own repository, install its keyring package on the node.`,
+      submitLabel: t`Add`,
+      fields: [
+        {
+          name: "handle",
+          label: t`Repository`,
+          options: absent.map(({ handle, name }) => ({ value: handle, label: name })),
+          required: true,
+        },
+      ],
+      request: (values) => put(route, { ...values, digest: data?.digest }),
+    });
+  const cannotAdd = absent.length ? needs(`/nodes/${node}`, "Sys.Modify") : t`All standard repositories are enabled.`;
   return (
     <>
       {data?.errors.map(({ path, error }) => (
@@ -21,6 +38,7 @@ export default function Repositories({ node }: { node: string }) {
       ))}
       <Table
         title={t`Repositories`}
+        toolbar={<Button label={t`Add repository`} disabled={cannotAdd} run={add} />}
         query={{ data: rows, error }}
         rowKey={({ path, index }) => `${path} ${index}`}
         empty={t`No repositories. Add a file to /etc/apt/sources.list.d on the node.`}
