@@ -95,7 +95,7 @@ class Ceph:
             raise Unreachable("Ceph has no monitor yet", remedy="run 'kvorum ceph init' or 'kvorum ceph mon create'")
         pairs = [(one, {}) if isinstance(one, str) else one for one in commands]
         text = json.dumps([{"prefix": name, "format": "json", **arguments} for name, arguments in pairs])
-        command = ["/usr/bin/python3", "-I", Path(__file__).with_name("mon_commands.py"), *self.files()]
+        command = ["/usr/bin/python3", "-I", str(Path(__file__).with_name("mon_commands.py")), *map(str, self.files())]
         remedy = "check that most monitors and a manager run, and that this node reaches them"
         try:
             done = await run(command, input=text.encode(), timeout_s=TIMEOUT_S)

@@ -46,7 +46,9 @@ async def volumes() -> list[Volume]:
     if not shutil.which("lvs"):
         return []
     found = []
-    for row in json.loads((await run(command, timeout_s=TIMEOUT_S)).stdout)["report"][0]["lv"]:
+    (report,) = json.loads((await run(command, timeout_s=TIMEOUT_S)).stdout)["report"]
+    # There is a row for each segment.
+    for row in report["lv"]:
         # The tags include a key, so they are not kept.
         tags = dict(re.findall(r"ceph\.(\w+)=(?!null)([^,]+)", row.pop("lv_tags")))
         # ceph-volume names a data volume before it tags it.

@@ -12,6 +12,8 @@ import sys
 import rados
 
 TIMEOUTS = {"client_mount_timeout": "10", "rados_mon_op_timeout": "25"}
+# The monitors pass the manager's other commands on.
+FOR_MANAGER = ("osd destroy", "osd purge")
 
 
 def main() -> None:
@@ -19,7 +21,8 @@ def main() -> None:
     try:
         with rados.Rados(conffile=sys.argv[1], conf={"keyring": sys.argv[2], **TIMEOUTS}) as cluster:
             for command in json.load(sys.stdin):
-                status, output, message = cluster.mon_command(json.dumps(command), b"")
+                send = cluster.mgr_command if command["prefix"] in FOR_MANAGER else cluster.mon_command
+                status, output, message = send(json.dumps(command), b"")
                 # Maps are binary.
                 answers.append((-status, output.decode("latin-1"), message))
     except rados.Error as error:

@@ -43,8 +43,8 @@ async def _ceph_volume(*arguments: str) -> None:
 
 async def _erase(volumes: Sequence[Volume]) -> None:
     """Remove logical volumes, and leave a disk empty if they were its last."""
-    for volume in volumes:
-        await _ceph_volume("zap", "--destroy", str(volume.details["lv_path"]))
+    for path in sorted({str(one.details["lv_path"]) for one in volumes}):
+        await _ceph_volume("zap", "--destroy", path)
     left = {one.details["vg_name"] for one in await host.volumes()}
     for device in sorted({device for one in volumes if one.details["vg_name"] not in left for device in one.devices}):
         await _ceph_volume("zap", device)
@@ -77,7 +77,7 @@ async def _make(ceph: Ceph, handle: TaskHandle, disk: HostDisk, extras: Extras, 
     write_keyring(DATA / "bootstrap-osd/ceph.keyring", keyring)
     undo = {"uuid": str(uuid.uuid4()), "command": "osd destroy" if "--osd-id" in options else "osd purge"}
     handle.undo(partial(undo_prepare, ceph, undo), UndoStep(kind=UNDO_OSD, arguments=undo))
-    arguments = ["--bluestore", "--data", disk.path, "--osd-fsid", undo["uuid"], *options]
+    arguments = ["--data", disk.path, "--osd-fsid", undo["uuid"], *options]
     for kind, (device, size) in extras.items():
         arguments += [f"--block.{kind}", device.path, f"--block.{kind}-size", f"{size // MIB}M"]
     await _ceph_volume("prepare", *arguments)
@@ -230,9 +230,9 @@ async def replace(ceph: Ceph, guests: OperationContext, handle: TaskHandle, requ
         on_disk = [one for one in await host.volumes() if disk.path in one.devices]
         is_same_disk = bool(on_disk) and all(one in volumes and one.type == "block" for one in on_disk)
         await _check_disks(ceph, guests, [] if is_same_disk else [disk], extras)
-        # The failed disk may be unreadable, but the monitors have the key of an encrypted OSD.
-        (key,) = await ceph.send(("config-key exists", {"key": f"dm-crypt/osd/{osd['uuid']}/luks"}))
-        is_encrypted = not key.status or any(one.is_encrypted for one in volumes)
+        # The monitors hold each encrypted OSD's key. An interrupted replacement has deleted it, so then any key counts.
+        prefix = "dm-crypt/osd/" + ("" if "destroyed" in osd["state"] else osd["uuid"])
+        is_encrypted = any(key.startswith(prefix) for key in await ceph.ask("config-key ls"))
         metadata = (await ceph.send(("osd metadata", {"id": number})))[0]
         if not metadata.status and metadata.value.get("bluefs_dedicated_db") == "1" and "db" not in extras:
             handle.warn(f"the DB volume of osd.{number} is gone, so the new OSD keeps its DB on {disk.path}")

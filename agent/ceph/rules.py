@@ -64,7 +64,7 @@ def pool_settings(options: Mapping[str, str], present: Json, *, allows_one: bool
     wanted = {checked("option", key, POOL_OPTIONS): checked(key, value) for key, value in options.items()}
     changed = {key: value for key, value in wanted.items() if value != str(present.get(key))}
     if "size" in changed or "min_size" in changed:
-        size = int(wanted.get("size", present["size"]))
+        size = int(wanted.get("size") or present["size"])
         min_size = int(wanted.get("min_size", min(size, present["min_size"])))
         check_copies(size, min_size, allows_one=allows_one)
         changed["min_size"] = str(min_size)

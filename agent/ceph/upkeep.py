@@ -10,13 +10,17 @@ from agent.datacenter import storage_config
 from agent.guests.context import OperationContext
 from agent.tasks import TaskHandle
 from kvorum.config import Section
-from kvorum.errors import Refused, Timeout, Unreachable
+from kvorum.errors import KvorumError, Refused, Timeout, Unreachable
 from kvorum.node import write_atomically
 
 from . import conf, host, reports, rules
 from .cluster import POLL_S, Ceph, wait_for
 
 STALL_S = 900.0
+# Less than a client waits for the request.
+REBOOT_CHECK_S = 13.0
+# After this long, a requested reboot is taken to have failed.
+REBOOT_S = 3600.0
 # OSDs report their placement groups every five seconds.
 SETTLE_S = 12.0
 # Ceph marks an OSD out after this long by default. A node's OSDs get as long to start after a boot.
@@ -99,14 +103,18 @@ async def obstacles(ceph: Ceph) -> tuple[str, str]:
 
 async def before_reboot(ceph: Ceph) -> None:
     """Set noout. Raises Refused if the reboot would block guests only because Ceph is still recovering."""
-    recovery, refusal = await obstacles(ceph)
+    recovery = refusal = ""
+    # A reboot may be the repair, so a Ceph that does not respond must not prevent it.
+    with suppress(KvorumError, TimeoutError):
+        async with asyncio.timeout(REBOOT_CHECK_S):
+            recovery, refusal = await obstacles(ceph)
+            if not (recovery and refusal):
+                await _set_noout(ceph, _BOOT_ID.read_text())  # noqa: ASYNC240
     if recovery and refusal:
         raise Refused(
             f"rebooting {ceph.node} now would block Ceph: {refusal} ({recovery})",
             remedy="wait until Ceph has recovered, or run 'reboot' on the node",
         )
-    with suppress(Unreachable):
-        await _set_noout(ceph, _BOOT_ID.read_text())  # noqa: ASYNC240
 
 
 def _marker(ceph: Ceph) -> Path:
@@ -130,7 +138,7 @@ async def keep_noout(ceph: Ceph, *, in_maintenance: bool) -> None:
     if in_maintenance:
         await _set_noout(ceph, "")
     elif marker.exists():
-        if marker.read_text() == _BOOT_ID.read_text() and time.time() - marker.stat().st_mtime < DOWN_OUT_S * 6:  # noqa: ASYNC240
+        if marker.read_text() == _BOOT_ID.read_text() and time.time() - marker.stat().st_mtime < REBOOT_S:  # noqa: ASYNC240
             return
         own = {one for one in await daemons_on(ceph, [ceph.node]) if one.startswith("osd.")}
         if own <= await reports.running(ceph, {"osd"}) or time.clock_gettime(time.CLOCK_BOOTTIME) > DOWN_OUT_S:

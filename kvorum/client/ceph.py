@@ -35,6 +35,6 @@ class CephApi:
 
     def change(self, request: Any, *, idempotency_key: str = "") -> str:
         """Send another request of `kvorum.v1.ceph_pb2`. Return the UPID of its task, or "" if it is already done."""
-        method = getattr(self._stub, rpc_of(type(request))[1])
+        method = getattr(self._stub, rpc_of(request.__class__)[1])
         response = self._call(method, request, timeout_s=self._timeout_s, idempotency_key=idempotency_key)
         return str(getattr(response, "task", ""))

@@ -55,7 +55,7 @@ def ceph() -> None:
 
 
 def _group(name: str, summary: str) -> Any:
-    group = SynonymGroup(name, help=_help(summary, f"{name} list"))
+    group = SynonymGroup(name=name, help=_help(summary, f"{name} list"))
     ceph.add_command(group)
     return group
 
@@ -72,7 +72,7 @@ def _send(session: Session, rpc: str, fields: Mapping[str, Any], *, wait: bool, 
 def _change(group: Any, name: str, rpc: str, summary: str, example: str, *parameters: Decorator, **fixed: str) -> None:
     """Add a command whose parameters are the fields of an RPC's request."""
 
-    def command(session: Session, node: str, wait: bool, output: str, **fields: Any) -> None:
+    def command(session: Session, /, node: str, wait: bool, output: str, **fields: Any) -> None:
         _send(session, rpc, {"node": node and node_resource(node), **fields, **fixed}, wait=wait, output=output)
 
     made = click.pass_obj(command)
@@ -117,7 +117,7 @@ def _listing(
 @wait_option
 @output_option
 @click.pass_obj
-def init(session: Session, dry_run: bool, yes: bool, wait: bool, output: str, **fields: Any) -> None:
+def init(session: Session, /, dry_run: bool, yes: bool, wait: bool, output: str, **fields: Any) -> None:
     """Create a Ceph storage on empty disks.
 
     Checks the nodes, shows the plan, and creates monitors, managers, OSDs, a pool and its storage. Repeat the command to
