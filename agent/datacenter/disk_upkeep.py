@@ -42,17 +42,19 @@ async def check_wipe(context: OperationContext, disk: HostDisk) -> None:
     """Raise Refused if the host, a guest or a storage uses a disk or one of its partitions."""
     await host_disks.require_idle(disk)
     await require_no_guest(context, [disk])
-    parts = await host_disks.with_partitions(disk)
+    parts = {one.path for one in await host_disks.with_partitions(disk)}
     # A volume group without active volumes, an exported pool or an unmounted directory does not hold its disk open.
     pools = [HostPool("zfs", name) for name in await host_disks.zfs_labels(disk)]
     for pool in (*await list_pools("lvm"), *await list_pools("directory")):
-        if {one.path for one in parts} & set(await _devices(pool)):
+        if parts & set(await _devices(pool)):
             pools.append(pool)
+    imported = {one.name for one in await list_pools("zfs")}
     for pool in pools:
-        # A disk that has left a working pool still has that pool's label.
-        if pool.type == "zfs" and any(one.name == pool.name for one in await list_pools("zfs")):
-            continue
-        if used := await _storages(context, pool):
+        if pool.type == "zfs" and pool.name in imported:
+            # A disk that has left the pool still has its label, and a spare may not be held open.
+            if parts & set(await _devices(pool, ("ONLINE", "AVAIL"))):
+                raise Refused(f"{disk.path} belongs to ZFS pool {pool.name}", remedy="take it out with 'zpool remove'")
+        elif used := await _storages(context, pool):
             raise Refused(
                 f"{disk.path} holds storage '{used[0].id}'", remedy="remove its pool with 'kvorum disk remove-pool'"
             )
@@ -74,6 +76,9 @@ async def check_removal(context: OperationContext, removal: Removal) -> HostPool
     pool = next((one for one in pools if (one.name, one.volume_group) == (name, removal.volume_group)), None)
     if pool is None:
         raise NotFound(f"this node has no {removal.type} pool {name[:200]!r}", remedy="see 'kvorum storage pools'")
+    # `zpool destroy` would unmount what it can before it fails.
+    if "/" in pool_paths(pool, mounts.current()):
+        raise Refused(f"{name} holds the node's system", remedy="reinstall the node to remove it")
     await _require_no_volumes(context, pool)
     if pool.type in ("lvm", "lvmthin"):
         rows = await lvm.report("lv", "lv_name,lv_attr,pool_lv", pool.volume_group or name)
@@ -145,11 +150,11 @@ async def _storages(context: OperationContext, pool: HostPool) -> list[Section]:
     return storages_on(pool, config, context.node(), mounts.current())
 
 
-async def _devices(pool: HostPool) -> Sequence[str]:
+async def _devices(pool: HostPool, zfs_states: Sequence[str] = ("ONLINE",)) -> Sequence[str]:
     paths = [one.path for one in pool.devices]
     if pool.type == "zfs":
         # Another pool may share a spare. The name of a missing device may belong to another disk by now.
-        paths = [one.name for one in zfs_upkeep.leaves((await read_status(pool.name))[1]) if one.state == "ONLINE"]
+        paths = [one.name for one in zfs_upkeep.leaves((await read_status(pool.name))[1]) if one.state in zfs_states]
     elif pool.type == "lvmthin":
         paths = [
             one.path for group in await list_pools("lvm") if group.name == pool.volume_group for one in group.devices
