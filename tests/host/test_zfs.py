@@ -293,17 +293,17 @@ def test_a_device_is_replaced_and_the_pool_removed(nodes):
         return [one["cause"] for one in n1.api.cluster.health.get()["problems"] if one["kind"] == "array-degraded"]
 
     n1.run("! zpool list pair || zpool destroy pair")
-    for disk in ("/dev/vdc", "/dev/vdd", "/dev/vde"):
+    for disk in ("/dev/vdd", "/dev/vde"):
         n1.finish(disks.wipedisk.put(disk=disk))
-    n1.finish(disks.zfs.post(name="pair", devices="/dev/vdc,/dev/vdd", raidlevel="mirror", add_storage=1))
+    n1.finish(disks.zfs.post(name="pair", devices="/dev/vdd,/dev/vde", raidlevel="mirror", add_storage=1))
     with pytest.raises(ResourceException, match="in use"):
-        disks.wipedisk.put(disk="/dev/vdc")
+        disks.wipedisk.put(disk="/dev/vdd")
     n1.run("echo kept >/pair/file; zpool offline pair vdd")
     assert "serial n1-vdd" in wait_for(problems, "the degraded pool")[0].partition("Still working")[0]
-    n1.finish(disks.replace.post(pool="pair", disk="/dev/vde"))
+    n1.finish(disks.wipedisk.put(disk="/dev/vdd"))
+    n1.finish(disks.replace.post(pool="pair", disk="/dev/vdd"))
     assert (disks.zfs("pair").get()["state"], n1.run("cat /pair/file")) == ("ONLINE", "kept")
     wait_for(lambda: not problems(), "the end of the problem")
-    n1.finish(disks.wipedisk.put(disk="/dev/vdd"))
     n1.finish(disks.zfs("pair").delete(**{"cleanup-config": 1, "cleanup-disks": 1}))
-    assert {"/dev/vdc", "/dev/vdd", "/dev/vde"} <= {row["devpath"] for row in disks.list.get(type="unused")}
+    assert {"/dev/vdd", "/dev/vde"} <= {row["devpath"] for row in disks.list.get(type="unused")}
     assert "pair" not in {row["storage"] for row in n1.api.storage.get()}
