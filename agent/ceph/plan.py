@@ -62,7 +62,8 @@ class Existing:
     # The daemons that work, such as `mgr.n1`. OSDs are listed by UUID, with whether they are up.
     running: frozenset[str] = frozenset()
     osds: Mapping[str, bool] = field(default_factory=dict)
-    osd_hosts: frozenset[str] = frozenset()
+    # The sizes of each host's OSDs.
+    osd_bytes: Mapping[str, list[int]] = field(default_factory=dict)
     pools: frozenset[str] = frozenset()
     # The pool of each storage, which is empty unless the storage is on this Ceph cluster.
     storages: Mapping[str, str] = field(default_factory=dict)
@@ -204,16 +205,18 @@ def _server_warnings(facts: HostFacts, needed_bytes: int) -> Iterator[str]:
 
 def _check_layout(plan: Plan, setup: pb.CephSetup, hosts: Mapping[str, HostFacts], existing: Existing) -> bool:
     """Work out the capacity. Return whether the copies are kept on the disks of one host."""
-    sizes = [[disk.size_bytes for disk in hosts[node].disks.values()] for node in disks_by_node(setup)]
-    count = len({*disks_by_node(setup), *existing.osd_hosts})
-    is_single_host = conf.get(existing.config, "osd_crush_chooseleaf_type") == "0" if existing.config else count == 1
-    domains = [size for own in sizes for size in own] if is_single_host else [sum(own) for own in sizes]
+    sizes = {node: [*own] for node, own in existing.osd_bytes.items() if own}
+    for node in disks_by_node(setup):
+        new = [disk.size_bytes for disk in hosts[node].disks.values() if not existing.osds.keys() & disk.osds]
+        sizes.setdefault(node, []).extend(new)
+    leaf = conf.get(existing.config, "osd_crush_chooseleaf_type")
+    is_single_host = leaf == "0" if existing.config else len(sizes) == 1
+    domains = [size for own in sizes.values() for size in own] if is_single_host else [*map(sum, sizes.values())]
     plan.raw_bytes = sum(domains)
     plan.usable_bytes = rules.usable_bytes(domains, setup.size)
     if is_single_host:
-        count = max(len(domains), len(existing.osds))
         plan.warnings.append("the copies are kept on different disks, not different hosts; a host failure stops Ceph")
-    if count < setup.size and setup.pool not in existing.pools:
+    if len(domains) < setup.size and setup.pool not in existing.pools:
         what = "disks" if is_single_host else "nodes with disks"
         plan.problems.append(f"{setup.size} copies need {setup.size} {what}; name more, or lower the size")
     if setup.size == setup.min_size:

@@ -126,13 +126,15 @@ async def _existing(context: AgentContext, guests: OperationContext) -> Existing
             "quorum_status", "mon versions", "mgr dump", "osd dump", "osd tree"
         )
         managers = [mgrs["active_name"], *(one["name"] for one in mgrs["standbys"])]
+        # An OSD's weight is its size in TiB.
+        sizes = {one["id"]: int(one.get("crush_weight", 0) * (1 << 40)) for one in tree["nodes"]}
         return Existing(
             config=ceph.config,
             releases=tuple(map(rules.release_of, versions)),
             monitors=frozenset(one["name"] for one in quorum["monmap"]["mons"]),
             running=frozenset([*(f"mon.{one}" for one in quorum["quorum_names"]), *(f"mgr.{one}" for one in managers)]),
             osds={one["uuid"]: bool(one["up"]) for one in osdmap["osds"]},
-            osd_hosts=frozenset(name for name, osds in rules.osds_by_host(tree).items() if osds),
+            osd_bytes={name: [sizes.get(one, 0) for one in osds] for name, osds in rules.osds_by_host(tree).items()},
             pools=frozenset(one["pool_name"] for one in osdmap["pools"]),
             storages=storages,
             is_firewalled=is_firewalled,

@@ -31,7 +31,7 @@ def ceph(node, line):
 
 
 def get(node, path, *options):
-    return json.loads(node.run(["kvorum", "api", "get", path, *options, "-o", "json"]).stdout)
+    return result(node, " ".join(["api get", path, *options]))
 
 
 def eventually(check, what):

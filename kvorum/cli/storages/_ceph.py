@@ -131,7 +131,7 @@ def init(session: Session, /, dry_run: bool, yes: bool, wait: bool, output: str,
 
     plan = session.client.ceph.plan(setup := CephSetup(**fields))
     capacity = (
-        f"These disks have {plan.raw_bytes / GIB:.0f} GiB, of which guests can use {plan.usable_bytes / GIB:.0f} GiB."
+        f"Ceph will have {plan.raw_bytes / GIB:.0f} GiB, of which guests can use {plan.usable_bytes / GIB:.0f} GiB."
     )
     lines = [*(f"{number}. {text}" for number, text in enumerate(plan.steps, 1)), capacity]
     if dry_run or plan.problems or output != "json":

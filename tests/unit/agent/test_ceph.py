@@ -128,6 +128,12 @@ def test_too_few_nodes_and_a_taken_name():
     assert "already exists" in plan(Existing(storages={"ceph": ""})).problems[0]
 
 
+def test_the_capacity_includes_existing_osds():
+    existing = Existing(PROXMOX, (18,), osd_bytes={"n1": [], "n2": [100 * GIB], "n3": [300 * GIB]})
+    found = plan(existing, nodes=["n1"])
+    assert (found.problems, found.raw_bytes, found.usable_bytes) == ([], 500 * GIB, 85 * GIB)
+
+
 def test_a_repeated_plan_has_only_the_missing_steps():
     running = frozenset(f"{kind}.{node}" for kind in ("mon", "mgr") for node in NODES)
     existing = Existing(PROXMOX, (18,), frozenset(NODES), running, {"u": False}, pools=frozenset({"ceph"}))

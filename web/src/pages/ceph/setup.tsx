@@ -25,7 +25,7 @@ function Plan({ values }: { values: Values }) {
                   <li key={text}>{capitalize(text)}</li>
                 ))}
               </ol>
-              <p>{t`These disks have ${bytes(raw_bytes)}, of which guests can use ${bytes(usable_bytes)}.`}</p>
+              <p>{t`Ceph will have ${bytes(raw_bytes)}, of which guests can use ${bytes(usable_bytes)}.`}</p>
             </>
           )}
         </>
