@@ -41,7 +41,7 @@ def test_a_sync_job_is_added_edited_run_and_removed(ui, api, job):
     assert api.access.users("alice@office").get()["enable"] == 0
 
     ui.edit("nightly", {REMOVAL: ["Nothing"], "Enabled": False})
-    expect(ui.row("nightly")).to_contain_text("Disabled")
+    expect(ui.row("nightly").get_by_label("Enable nightly")).not_to_be_checked()
     assert job.get()["remove-vanished"] == "none"
     ui.edit("nightly", action="Remove")
     expect(ui.row("nightly")).to_have_count(0)

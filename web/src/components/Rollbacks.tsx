@@ -61,8 +61,7 @@ function Countdown({ change, deadline }: { change: Change; deadline: number }) {
 
   const { title, page, denied } = describe(change);
   const [keep, revert] = requests(change);
-  const run = (request: ApiRequest, result: string) => () =>
-    send(request).then(() => toast(t`The change to the ${title} was ${result}.`));
+  const run = (request: ApiRequest, done: string) => () => send(request).then(() => toast(done));
   return (
     <Notice tone="warning">
       <div class="rollback">
@@ -71,8 +70,17 @@ function Countdown({ change, deadline }: { change: Change; deadline: number }) {
           <strong role="timer">{seconds ? t`in ${seconds} s` : t`now`}</strong>.{" "}
           {t`Check that you can open a new connection before you keep it.`}
         </p>
-        <Button label={t`Keep the change`} primary disabled={denied} run={run(keep, "kept")} />
-        <Button label={t`Revert now`} disabled={denied} run={run(revert, "reverted")} />
+        <Button
+          label={t`Keep the change`}
+          primary
+          disabled={denied}
+          run={run(keep, t`The change to the ${title} was kept.`)}
+        />
+        <Button
+          label={t`Revert now`}
+          disabled={denied}
+          run={run(revert, t`The change to the ${title} was reverted.`)}
+        />
       </div>
     </Notice>
   );

@@ -51,7 +51,7 @@ export function Frame<S extends Scope>({
   const current = pages.find((page) => page.id === route.value[ids.length + 1]) ?? pages.at(0);
   const key = link(scope, ...ids, current?.id);
   useEffect(() => {
-    document.title = `${title} · ${current?.title} · Kvorum`;
+    document.title = [title, current?.title, "Kvorum"].join(" · ");
   }, [title, key]);
   return (
     <div class="frame">

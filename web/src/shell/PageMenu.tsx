@@ -15,7 +15,7 @@ const GROUPS: { [S in Scope]?: Record<number, string> } = {
 };
 /** A menu of this length needs no headings. */
 const UNGROUPED_UP_TO = 8;
-const closed = preference<string>("menu.closed", "datacenter/70");
+const closed = preference<string>("menu.closed", "datacenter/70,datacenter/80");
 
 function toggle(key: string) {
   const keys = new Set(splitList(closed.value));

@@ -1,11 +1,11 @@
 import { Plus } from "lucide-preact";
-import { del, get, type Params, post, put, send, url, useApi } from "@/api";
+import { del, get, type Params, post, put, url, useApi } from "@/api";
 import { t } from "@/lib/i18n";
 import { type Action, Button } from "./Button";
 import { confirmAction, openForm } from "./FormDialog";
 import { type Field, isChecked, updateParams, type Values } from "./fields";
-import { Switch } from "./Switch";
-import { type Column, Table, type TableProps } from "./Table";
+import { switchColumn } from "./Switch";
+import { Table, type TableProps } from "./Table";
 import { withUsers } from "./UsedBy";
 
 /** A REST collection and its forms. */
@@ -107,27 +107,19 @@ export function CrudTable<T extends object>(props: CrudProps<T>) {
   const isInverse = switchKey === "disable";
   const isOn = (row: T) => !switchKey || isChecked((row as Values)[switchKey] ?? !isInverse) !== isInverse;
 
-  const switchColumn: Column<T> = {
-    title: t`Enabled`,
-    value: (row) => Number(isOn(row)),
-    render: (row) => (
-      <Switch
-        label={t`Enable ${row[idKey]}`}
-        hideLabel
-        on={isOn(row)}
-        disabled={props.disabled || props.locked?.(row) || props.cannotSwitch?.(row) || undefined}
-        set={(on) =>
-          send(put(itemPath(row), { ...props.switchParams?.(row), [String(switchKey)]: Number(on !== isInverse) }))
-        }
-      />
-    ),
-  };
+  const enabled = switchColumn<T>((row) => ({
+    name: row[idKey],
+    on: isOn(row),
+    disabled: props.disabled || props.locked?.(row) || props.cannotSwitch?.(row) || undefined,
+    request: (on) =>
+      put(itemPath(row), { ...props.switchParams?.(row), [String(switchKey)]: Number(on !== isInverse) }),
+  }));
   return (
     <Table
       empty={t`No ${noun} has been added.`}
       {...props}
       query={query}
-      columns={switchKey ? props.columns.toSpliced(1, 0, switchColumn) : props.columns}
+      columns={switchKey ? props.columns.toSpliced(1, 0, enabled) : props.columns}
       isDimmed={(row) => !isOn(row)}
       rowKey={(row) => String(row[idKey])}
       actions={actions}

@@ -1,4 +1,7 @@
+import { type ApiRequest, send } from "@/api";
+import { t } from "@/lib/i18n";
 import { classes, perform } from "./Button";
+import type { Column } from "./tableRows";
 
 interface Props {
   label: string;
@@ -20,4 +23,18 @@ export function Switch({ label, hideLabel, on, disabled, set }: Props) {
       <span class={classes(hideLabel && "visually-hidden")}>{label}</span>
     </label>
   );
+}
+
+/** A table's Enabled column. `of` gives a row's name and state, and the request that changes the state. */
+export function switchColumn<T>(
+  of: (row: T) => { name: unknown; on: boolean; disabled?: string; request: (on: boolean) => ApiRequest },
+): Column<T> {
+  return {
+    title: t`Enabled`,
+    value: (row) => Number(of(row).on),
+    render(row) {
+      const { name, request, ...state } = of(row);
+      return <Switch {...state} label={t`Enable ${name}`} hideLabel set={(on) => send(request(on))} />;
+    },
+  };
 }

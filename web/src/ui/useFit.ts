@@ -1,9 +1,10 @@
 import { signal } from "@preact/signals";
 import type { RefObject } from "preact";
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
+import { verbatim } from "@/lib/i18n";
 
 /** The CSS classes of a table, from the widest layout to the narrowest. */
-const LAYOUTS = ["", "tight", "tight reduced", "cards reduced"];
+const LAYOUTS = verbatim(["", "tight", "tight reduced", "cards reduced"]);
 const CARDS = LAYOUTS.length - 1;
 /** More than a scroll bar, whose coming and going would otherwise start the search again. */
 const RESIZE_PX = 24;

@@ -15,7 +15,7 @@ import {
   listOptions,
   Menu,
   openForm,
-  Status,
+  switchColumn,
   Table,
   toast,
   updateParams,
@@ -191,13 +191,11 @@ const STATE_COLUMNS: Column<{ disable?: number; comment?: string; warnings?: str
   {
     title: t`Status`,
     wrap: true,
-    render: ({ disable, warnings }) =>
-      warnings ? (
+    render: ({ warnings }) =>
+      warnings && (
         <>
           <Badge tone="warning">{t`Check`}</Badge> {capitalize(warnings.join(". "))}.
         </>
-      ) : (
-        <Status value={disable ? "disabled" : "enabled"} />
       ),
   },
   { title: t`Comment`, value: "comment", secondary: true, wrap: true },
@@ -318,6 +316,12 @@ export default function Notifications() {
         }
         columns={[
           { title: t`Name`, value: "name" },
+          switchColumn(({ name, type, disable }) => ({
+            name,
+            on: !disable,
+            disabled,
+            request: (on) => put(ROOT + url`/endpoints/${type}/${name}`, { disable: Number(!on) }),
+          })),
           { title: t`Type`, value: ({ type }) => TYPES[type]?.label },
           ...STATE_COLUMNS,
         ]}
@@ -327,6 +331,7 @@ export default function Notifications() {
         noun={c("item").t`matcher`}
         path={`${ROOT}/matchers`}
         idKey="name"
+        switchKey="disable"
         disabled={disabled}
         fields={MATCHER_FIELDS}
         load={async ({ name }) => splitTypes(await get(ROOT + url`/matchers/${name}`))}

@@ -1,7 +1,7 @@
 /** Guest options in words: a short text, and a chip for each further property. No property is left out. */
 
 import { bytes, capitalize, sequence, splitList, yesNo } from "@/lib/format";
-import { msgid, plural, t } from "@/lib/i18n";
+import { c, msgid, plural, t } from "@/lib/i18n";
 import { type Field, isChecked, toChoice, volumeLabel } from "@/ui";
 import { type Config, NIC_MODELS, optionOf, parseOption, stem, VOLUME_KEY } from "./config";
 import { deviceOf } from "./devices";
@@ -55,7 +55,7 @@ const SELECTS = [FIRMWARE, OS_TYPE, SCSI_CONTROLLER];
 /** The chips of a switch when it is on and when it is off. "" is the default, which needs none. */
 const SWITCHES: Record<string, [string, string]> = {
   backup: [t`In backups`, t`Not in backups`],
-  discard: [t`Discard`, ""],
+  discard: [c("returning freed blocks").t`Discard`, ""],
   firewall: [t`Firewall`, ""],
   fuse: ["FUSE", ""],
   iothread: [t`I/O thread`, ""],

@@ -2,7 +2,7 @@
 
 import { LockOpen, Moon, Pause, Play, Power, RotateCw, Square, Zap } from "lucide-preact";
 import { type Guest, type Params, post, put, type Task } from "@/api";
-import { t } from "@/lib/i18n";
+import { c, t } from "@/lib/i18n";
 import { guestLabel, guestPath, needs, nodeOffline, noQuorum, recentTasks } from "@/state";
 import { type Action, confirmAction, openForm, runRequest } from "@/ui";
 
@@ -78,7 +78,7 @@ export function powerActions(guest: Guest, paused = Boolean(guest.paused)): Acti
       { todisk: 1 },
     ),
     confirmed(
-      { label: t`Reset`, icon: Zap, danger: true },
+      { label: c("a VM").t`Reset`, icon: Zap, danger: true },
       "reset",
       t`The VM restarts immediately. Data that it has not written to disk is lost.`,
     ),

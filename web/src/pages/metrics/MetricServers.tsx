@@ -102,6 +102,8 @@ export default function MetricServers() {
       noun={c("item").t`metric server`}
       path="/cluster/metrics/server"
       idKey="id"
+      switchKey="disable"
+      switchParams={({ server, port }) => ({ server, port })}
       createAtItem
       pollMs={10_000}
       disabled={needs("/", "Sys.Modify")}

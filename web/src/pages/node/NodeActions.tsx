@@ -8,6 +8,7 @@ import { type Action, confirmAction, Menu, openForm } from "@/ui";
 export function nodeActions(node: string): Action[] {
   const offline = nodeOffline(node);
   const running = guests.value.filter((guest) => guest.node === node && guest.status === "running").length;
+  const hasRunning = plural(running, msgid`The node has # running guest.`, `The node has # running guests.`);
   const request = (route: string, params?: Params) => post(url`/nodes/${node}/${route}`, params);
   const guestPower = needs("/vms", "VM.PowerMgmt") ?? offline;
   const power = (label: string, command: string) => ({
@@ -17,10 +18,7 @@ export function nodeActions(node: string): Action[] {
     run: () =>
       confirmAction(
         `${label} ${node}`,
-        sentences(
-          plural(running, msgid`The node has # running guest.`, `The node has # running guests.`),
-          t`Guests are shut down, unless the HA shutdown policy migrates them.`,
-        ),
+        sentences(hasRunning, t`Guests are shut down, unless the HA shutdown policy migrates them.`),
         request("status", { command }),
         label,
       ),
@@ -48,7 +46,7 @@ export function nodeActions(node: string): Action[] {
       run: () =>
         confirmAction(
           t`Shut down all guests on ${node}`,
-          t`The node has ${running}. Guests that do not shut down in time are powered off.`,
+          sentences(hasRunning, t`Guests that do not shut down in time are powered off.`),
           request("stopall"),
           t`Shut down`,
         ),

@@ -12,6 +12,7 @@ import {
   openForm,
   optionFields,
   ResourceLink,
+  switchColumn,
   Table,
   toast,
   updateParams,
@@ -101,6 +102,7 @@ export default function Storages() {
         title={t`Storage`}
         query={query}
         rowKey={({ storage }) => storage}
+        isDimmed={({ disable }) => Boolean(disable)}
         toolbar={
           <Menu
             label={t`Add storage`}
@@ -124,7 +126,12 @@ export default function Storages() {
             value: ({ storage }) => yesNo(storages.value.some((entry) => entry.storage === storage && entry.shared)),
             secondary: true,
           },
-          { title: t`Enabled`, value: ({ disable }) => yesNo(!disable), secondary: true },
+          switchColumn(({ storage, disable }) => ({
+            name: storage,
+            on: !disable,
+            disabled,
+            request: (on) => put(url`/storage/${storage}`, { disable: Number(!on) }),
+          })),
         ]}
       />
     </>
