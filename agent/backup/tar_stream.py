@@ -53,6 +53,8 @@ def list_directory(stream: IO[bytes], directory: str) -> list[dict[str, Any]]:
                 else "s"
             )
             found[path] = {"path": str(path), "type": kind, "size": member.size, "mtime": int(member.mtime)}
+            if member.linkname:
+                found[path]["target"] = str(PurePosixPath("/", member.linkname)) if member.islnk() else member.linkname
             if len(found) > LISTING_MAX:
                 raise InvalidInput(f"{wanted} has more than {LISTING_MAX} entries; download the directory instead")
     if not exists:

@@ -63,7 +63,8 @@ def test_container_round_trip(site, mode, compress):
     assert site.shell(facts, 101) == site.shell(facts, 100)
     assert site.shell("ls /srv/data/x.log /tmp/t /cache/c /etc/vzdump || true", 101) == ""
     assert site.client.store.get("firewall/101.fw").content == RULES
-    assert [one.type for one in site.client.backups.files(archive, "/srv/data")] == ["f", "h", "l"]
+    files = site.client.backups.files(archive, "/srv/data")
+    assert [(one.type, bool(one.link_target)) for one in files] == [("f", False), ("h", True), ("l", True)]
     assert [one.data for one in site.client.backups.download(archive, "/srv/data/a", node="n2")] == [b"hello\n"]
 
 

@@ -42,6 +42,7 @@ def test_each_file_system_is_browsed_and_read(site, storage):
         assert content(f"{place}/etc/motd") == guest_disks.TEXT
     ext4, odd = "/virtio1/part1", os.fsdecode(guest_disks.ODD_NAME)
     assert names(f"{ext4}/etc") == {b"motd": "f", b"link": "l", guest_disks.ODD_NAME: "f", b"large": "f"}
+    assert {one.link_target for one in backups.files(archive, f"{ext4}/etc")} == {b"", b"/etc/shadow"}
     assert content(f"{ext4}/etc/{odd}") == b"odd" and content(f"{ext4}/etc/large") == guest_disks.LARGE
     with tarfile.open(fileobj=io.BytesIO(content(f"{ext4}/etc"))) as directory:
         assert directory.extractfile("./motd").read() == guest_disks.TEXT and directory.getmember("./link").issym()

@@ -7,6 +7,7 @@ user namespace. A restore with another ID mapping therefore goes through scratch
 import asyncio
 import json
 import os
+import re
 import stat
 import time
 from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence
@@ -191,6 +192,14 @@ async def _nodes(tree: Tree, path: PurePosixPath) -> dict[PurePosixPath, Any]:
     return {path / place.relative_to(inside): row for place, row in rows if place.is_relative_to(inside)}
 
 
+async def _link_targets(tree: Tree, path: PurePosixPath) -> dict[str, str]:
+    """Return the targets of a directory's symlinks by name. restic's JSON listing omits them."""
+    inside = PurePosixPath("/", _locate(tree, path))
+    listing = await output_of([await tree.driver.command("ls", "--no-lock", "--long", tree.snapshot.id, str(inside))])
+    links = re.findall(r"^L[^/\n]*(/.*?) -> (.*)$", os.fsdecode(listing), re.MULTILINE)
+    return {PurePosixPath(link).name: target for link, target in links}
+
+
 async def list_directory(tree: Tree, name: str) -> list[dict[str, Any]]:
     """Return the same rows as `tar_stream.list_directory`."""
     nodes = await _nodes(tree, path := PurePosixPath("/", name))
@@ -206,7 +215,12 @@ async def list_directory(tree: Tree, name: str) -> list[dict[str, Any]]:
         raise NotFound(f"{path} is not in the backup")
     if len(rows) > LISTING_MAX:
         raise InvalidInput(f"{path} has more than {LISTING_MAX} entries; download the directory instead")
-    return [dict(zip(("path", "type", "size", "mtime"), (str(one), *rows[one]), strict=True)) for one in sorted(rows)]
+    targets = await _link_targets(tree, path) if any(kind == "l" for kind, _, _ in rows.values()) else {}
+    return [
+        {"path": str(place), "type": kind, "size": size, "mtime": mtime}
+        | ({"target": targets[place.name]} if kind == "l" and place.name in targets else {})
+        for place, (kind, size, mtime) in sorted(rows.items())
+    ]
 
 
 async def is_file(tree: Tree, name: str) -> bool:

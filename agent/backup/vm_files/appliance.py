@@ -65,8 +65,14 @@ class Files:
             raise InvalidInput(f"{_text(parts)} is not a directory")
         if len(entries := sorted(self._guestfs.names(path))) > LISTING_MAX:
             raise InvalidInput(f"{_text(parts)} has more than {LISTING_MAX} entries; download the directory instead")
-        found = zip(entries, self._guestfs.statuses(path, entries), strict=True)
-        return (_row((*parts, name), _TYPES.get(stat.S_IFMT(one.mode), "s"), one) for name, one in found if one)
+        found = {name: one for name, one in zip(entries, self._guestfs.statuses(path, entries), strict=True) if one}
+        links = [name for name, one in found.items() if stat.S_ISLNK(one.mode)]
+        targets = dict(zip(links, self._guestfs.link_targets(path, links), strict=True))
+        return (
+            _row((*parts, name), _TYPES.get(stat.S_IFMT(one.mode), "s"), one)
+            | ({"target": os.fsdecode(targets[name])} if name in targets else {})
+            for name, one in found.items()
+        )
 
     def download(self, parts: Parts, descriptor: int) -> None:
         if any(place[: len(parts)] == parts != place for place in self._devices):

@@ -70,6 +70,10 @@ class Guestfs:
         self._library.guestfs_free_statns_list(found)
         return statuses
 
+    def link_targets(self, directory: bytes, names: Sequence[bytes]) -> list[bytes]:
+        """Return the target of each symlink."""
+        return self._list("readlinklist", directory, _strings(names)) if names else []
+
     def download(self, path: bytes, descriptor: int) -> None:
         self._call("download", path, b"/dev/fd/%d" % descriptor)
 

@@ -243,7 +243,11 @@ class BackupService(backup_pb2_grpc.BackupServiceServicer):
         rows = await list_files(self._host, self._vm_files, request.archive, request.path)
         files = (
             pb.BackupFile(
-                path=os.fsencode(row["path"]), type=row["type"], size_bytes=row["size"], change_time=row["mtime"]
+                path=os.fsencode(row["path"]),
+                type=row["type"],
+                size_bytes=row["size"],
+                change_time=row["mtime"],
+                link_target=os.fsencode(row.get("target", "")),
             )
             for row in rows
         )

@@ -110,6 +110,7 @@ async def list_files(call: Call) -> Value:
             "leaf": int(one.type not in ("d", "v")),
             "size": one.size_bytes,
             "mtime": one.change_time,
+            **({"target": one.link_target.decode(errors="replace")} if one.link_target else {}),
         }
         for one in response.files
     ]
@@ -265,6 +266,7 @@ OPERATIONS = (
                     "leaf": flag(),
                     "size": integer(),
                     "mtime": integer(),
+                    "target": text("What a link points to", optional=True),
                 }
             )
         ),
