@@ -18,7 +18,7 @@ check-web: $(STAMP)/dev $(WEB_MODULES) ## lint the web UI and type-check it agai
 test-web: $(STAMP)/dev web ## test the web UI in Chromium against a lab
 	$(BIN)/python -m pytest tests/web $(ARGS)
 
-tour-web: $(STAMP)/dev web ## save a screenshot of every page, in both themes and widths, to build/tour/
+tour-web: $(STAMP)/dev web ## check every page and dialog at three widths, and save screenshots to build/tour/
 	$(BIN)/python -m pytest --soak tests/web/test_tour.py
 
 bench-web: $(STAMP)/dev web ## measure the web UI's size, and its speed with 5,000 guests

@@ -111,7 +111,7 @@ def test_sdn(ui, api, client):
     assert "10.51.0.77" in [row["ip"] for row in sdn.ipams("pve").status.get()]
     remove(ui, "10.51.0.77", "Release")
     sdn.lock.post()
-    ui.add("Release lock")
+    ui.add(("More SDN actions", "Release lock"))
     for name in ("plain/lab1/10.51.0.0/24", "plain/lab1", "plain"):
         client.sdn.delete(name)
     client.tasks.wait(client.sdn.apply())

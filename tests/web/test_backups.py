@@ -96,7 +96,7 @@ def test_a_file_is_downloaded_from_the_backup_of_a_vm(ui, client, lab, repositor
     for name in ("lvm/", "data/", "root/", "etc/"):
         ui.click(name, ui.dialog)
     with ui.page.expect_download() as download:
-        ui.dialog.locator("tr", has_text="motd").get_by_role("link", name="Download").click()
+        ui.dialog.locator("tr", has_text="motd").get_by_role("button", name="Download").click()
     assert (download.value.suggested_filename, download.value.path().read_bytes()) == ("motd", guest_disks.TEXT)
     ui.check_accessibility()
     ui.allow_errors("still being opened|status of 5")

@@ -1,23 +1,36 @@
-"""`make tour-web`: opens every page in both themes and widths, checks it, and saves screenshots in build/tour/."""
+"""`make tour-web`: opens every page and dialog in a healthy and a broken cluster. See `web_tour.py` for the checks."""
 
+import re
 from pathlib import Path
 
 import pytest
 from web_guests import create_container, create_vm
-from web_ui import DESKTOP, PHONE
+from web_tour import Tour
 
-pytestmark = [pytest.mark.soak, pytest.mark.timeout(900)]
+from cluster.guest_lab import until
 
-OUTPUT = Path(__file__).parents[2] / "build/tour"
+PAGES = Path(__file__).parents[2] / "web/src/pages"
+SCOPES = ["datacenter", "guest/205", "node/n1", "storage/n1/shared", "account", "pool/website", "guest/201"]
+# The node that is off, and a guest and a storage on it.
+BROKEN_SCOPES = ["datacenter", "node/n1", "node/n3", "guest/204", "storage/n3/local"]
 NOTES = "## Public website\nRestart with `systemctl restart nginx`.\n\n- Owner: **web team**\n- Updated on Tuesdays"
 LONG_NAME = "prod-postgresql-primary-frankfurt-01.databases.internal.example.org"
 FOREIGN = "Основная база данных, 東京データセンターの本番環境, قاعدة البيانات, Größe der Δεδομένα"
 ROLES = ["web", "mail", "ci-runner", "prod-postgresql-replica-frankfurt", "k8s-worker", "cache", "monitoring"]
-# Each theme and each width gets one accessibility check.
-VIEWS = [(DESKTOP, "light", True), (DESKTOP, "dark", False), (PHONE, "dark", True), (PHONE, "light", False)]
+UPDATE = {
+    "Package": "linux-image-6.12.57+deb13-amd64-unsigned",
+    "OldVersion": "1:10.0.2+ds-2+deb13u1~bpo12+1+b1",
+    "Version": "1:10.0.6+ds-0+deb13u2~bpo12+1+b2",
+    "Title": "QEMU full system emulation binaries (x86), with the modules for block devices",
+    "Origin": "Debian Backports",
+    "Action": "upgrade",
+    "Security": 1,
+    "NeedsReboot": 1,
+}
+SERVICE = {"desc": "Kvorum replicated configuration store", "state": "running", "active-state": "active"}
 
 
-@pytest.fixture(scope="module", autouse=True)
+@pytest.fixture(scope="module")
 def example_guests(client, api, lab):
     names = [node.name for node in lab.nodes] * 3
     hardware = {
@@ -61,6 +74,12 @@ def add_long_names(client, api):
     api.access.acl.put(path="/vms/205", roles="PVEVMAdmin", users=user)
     api.pools.post(poolid="customer-databases-frankfurt-production", comment=FOREIGN)
     api.cluster.ha.resources.post(sid="vm:202", comment=FOREIGN)
+    api.cluster.ha.rules.post(rule="databases-stay-in-frankfurt", type="node-affinity", resources="vm:202", nodes="n2")
+    client.tasks.wait(client.backups.create({"vmid": "201", "storage": "shared", "protected": "1"}))
+    api.cluster.sdn.zones.post(zone="overlay", type="vxlan", peers="10.77.0.1,10.77.0.2,10.77.0.3")
+    api.cluster.sdn.vnets.post(vnet="backend", zone="overlay", tag=100200, alias="Databases of the customer portal")
+    api.cluster.sdn.vnets("backend").subnets.post(subnet="2001:db8:1234:5678::/64", type="subnet")
+    api.storage("shared").put(content="images,rootdir,iso,vztmpl,backup,snippets,import")
 
 
 def add_idle_guests(lab, count):
@@ -74,54 +93,90 @@ def add_idle_guests(lab, count):
     lab.node("n1").run(["sh", "-c", script], stdin="".join(lines))
 
 
-def capture(ui, name):
-    """Save the current screen in all views and return its problems."""
-    problems = ui.page.get_by_role("alert").all_inner_texts()
-    for viewport, theme, is_checked in VIEWS:
-        ui.page.set_viewport_size(viewport)
-        ui.page.emulate_media(color_scheme=theme)
-        ui.page.screenshot(path=OUTPUT / f"{viewport['width']}-{theme}" / f"{name}.png", caret="initial")
-        if is_checked:
-            problems += ui.accessibility_problems() + ["wider than the screen"] * ui.overflows()
-    ui.page.set_viewport_size(DESKTOP)
-    return [f"{name}: {problem}" for problem in problems]
+@pytest.fixture(scope="module")
+def broken_cluster(example_guests, api, lab):
+    """A node is off, a storage is missing, and a backup job has failed."""
+    api.storage.post(storage="zfs-nvme-mirror-frankfurt", type="zfspool", pool="missing/guests")
+    api.cluster.backup.post(id="off-site-every-night", schedule="yearly", storage="local", vmid="204,205")
+    lab.node("n3").kill()
+    until(lambda: "offline" in {node["status"] for node in api.nodes.get()}, "the loss of n3")
+    api.cluster.backup("off-site-every-night").run.post()
+    yield
+    lab.node("n3").start()
+    api.storage("zfs-nvme-mirror-frankfurt").delete()
 
 
-@pytest.mark.parametrize(
-    "scope", ["datacenter", "guest/205", "node/n1", "storage/n1/shared", "account", "pool/website", "guest/201"]
-)
-def test_pages(ui, scope):
-    ui.go(scope)
-    problems = []
-    for link in ui.page.locator(".page-menu a").evaluate_all("links => links.map(link => link.hash.slice(2))"):
-        ui.go(link)
-        if ui.page.locator("iframe").count():
-            ui.page.frame_locator("iframe").get_by_text("Connected", exact=True).wait_for()
-        problems += capture(ui, link.replace("/", "-"))
-    assert not problems, "\n".join(problems)
+def start_tour(ui, state):
+    """The lab has no repositories and no systemd, so those two lists are stand-ins."""
+    services = [{"service": "kvorum-clusterfs", "unit-state": "enabled", "refusals": {}, **SERVICE}]
+    for path, data in (("apt/update", [UPDATE]), ("apt/changelog", UPDATE["Version"]), ("services", services)):
+        reply = {"success": 1, "data": data}
+        ui.page.route(re.compile(f"/nodes/n1/{path}"), lambda route, _, reply=reply: route.fulfill(json=reply))
+    return Tour(ui, state)
 
 
-def test_login_and_dialogs(new_ui, admin):
-    ui = new_ui()
-    ui.page.goto("/")
-    problems = capture(ui, "login")
-    ui.log_in(admin.user, admin.password)
-    ui.go("guest/200/summary")
-    problems += capture(ui, "guest-200-summary")
-    ui.go("datacenter/guests")
-    ui.main.get_by_label("Filter").fill("prod")
-    problems += capture(ui, "guests-filtered")
-    ui.go("guest/200/cloud-init")
-    problems += capture(ui, "guest-200-cloud-init")
-    ui.page.locator(".task-panel button[aria-expanded]").click()
-    ui.go("guest/200/hardware")
-    problems += capture(ui, "task-panel")
-    ui.menu("Create", "Virtual machine")
-    ui.click("Next")
-    problems += capture(ui, "wizard")
-    ui.click("Cancel")
-    ui.go("guest/203")
-    ui.menu("More", "Delete")
-    ui.dialog.get_by_text("CLI command").click()
-    problems += capture(ui, "delete")
-    assert not problems, "\n".join(problems)
+def visit_all(ui, state, scope):
+    tour = start_tour(ui, state)
+    links = tour.links(scope)
+    tour.open_dialogs(scope, ".frame-header")
+    for link in links:
+        tour.visit(link)
+    tour.check()
+
+
+def test_one_page_and_its_dialogs(ui):
+    tour = start_tour(ui, "healthy")
+    tour.visit("node/n1/updates")
+    assert f"node/n1/updates Changelog of {UPDATE['Package']}" in tour.dialogs
+    tour.check()
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(3600)
+@pytest.mark.usefixtures("example_guests")
+class TestHealthy:
+    @pytest.mark.parametrize("scope", SCOPES)
+    def test_pages(self, ui, scope):
+        visit_all(ui, "healthy", scope)
+
+    def test_login_and_shell(self, new_ui, admin):
+        ui = new_ui()
+        tour = Tour(ui, "healthy")
+        ui.page.goto("/")
+        ui.page.get_by_label("User name").wait_for()
+        tour.capture("login")
+        ui.log_in(admin.user, admin.password)
+        for link in ("guest/200/summary", "guest/200/cloud-init", "guest/203/summary"):
+            tour.visit(link)
+        tour.open_dialogs("guest/203", ".frame-header")
+        ui.go("datacenter/guests")
+        ui.main.get_by_label("Filter").fill("prod")
+        ui.main.get_by_label("Select all").check()
+        tour.open_dialogs("datacenter/guests", ".page .card-header")
+        ui.page.locator(".task-panel button[aria-expanded]").click()
+        tour.capture("task-panel")
+        ui.menu("Create", "Virtual machine")
+        ui.click("Next")
+        tour.capture("wizard", "dialog")
+        ui.click("Cancel")
+        ui.page.keyboard.press("Control+k")
+        ui.dialog.get_by_role("combobox").fill("database")
+        ui.dialog.get_by_role("option", name="database-administrators-emea").wait_for()
+        tour.capture("search", "dialog")
+        tour.check()
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(3600)
+@pytest.mark.usefixtures("broken_cluster")
+class TestBroken:
+    def test_the_tour_reaches_every_declared_page(self, ui):
+        sources = "".join(path.read_text() for path in PAGES.glob("*/pages.ts"))
+        tour = Tour(ui, "broken")
+        reached = {link.rpartition("/")[2] for scope in SCOPES for link in tour.links(scope)}
+        assert set(re.findall(r'\bid: "([\w-]+)"', sources)) - reached == set()
+        tour.check()
+
+    @pytest.mark.parametrize("scope", BROKEN_SCOPES)
+    def test_pages(self, ui, scope):
+        visit_all(ui, "broken", scope)

@@ -66,12 +66,16 @@ class Ui:
         """Open a page, such as `guest/100/hardware`, once the UI knows what the test has prepared."""
         self.page.goto(f"/#/{link}")
         change = self.page.evaluate("latestChange()")
-        self.page.locator(f'.page-menu [aria-current=page][href^="#/{link}"]').wait_for()
+        self.page.locator(f'.page-menu [aria-current=page][href^="#/{link}"]').wait_for(state="attached")
         self.wait_for("change => inventoryIncludes(change)", change)
         self.wait_until_loaded()
 
     def wait_until_loaded(self):
         expect(self.page.locator("[aria-busy=true]")).to_have_count(0)
+
+    def wait_until_idle(self):
+        """Wait for what a click has started: the code that it imports, its reads, and what they render."""
+        self.page.evaluate("untilIdle()")
 
     def wait_for(self, function, argument=None):
         """Poll a JavaScript function. Playwright's own polling needs eval, which the page's policy forbids."""
@@ -82,8 +86,10 @@ class Ui:
         return result
 
     def overflows(self):
-        wider = "elements => elements.some(element => element.scrollWidth > element.clientWidth)"
-        return self.page.locator("html, .page").evaluate_all(wider)
+        """Return the parts of the screen that scroll sideways."""
+        wider = """elements => elements.filter(one => one.scrollWidth > one.clientWidth).map(one =>
+            `${one.className || one.tagName} in ${one.closest("[aria-label]")?.ariaLabel} is too wide`)"""
+        return self.page.locator("html, .page, .table, dialog, .dialog-body").evaluate_all(wider)
 
     def click(self, name, within=None):
         (within or self.page).get_by_role("button", name=name, exact=True).click()
@@ -93,7 +99,7 @@ class Ui:
         self.page.get_by_role("menuitem", name=item, exact=True).click()
 
     def row(self, text):
-        return self.main.locator("tbody tr").filter(has_text=text)
+        return self.main.locator("tbody tr:not(.group)").filter(has_text=text)
 
     def row_action(self, text, action):
         row = self.row(text)
@@ -160,16 +166,16 @@ class Ui:
         """Discard the console errors that the test caused on purpose."""
         self.errors[:] = [error for error in self.errors if not re.search(pattern, error)]
 
-    def accessibility_problems(self):
-        """Return the serious and critical axe-core findings on the current page."""
+    def accessibility_problems(self, within="html", *, any_impact=False):
+        """Return the axe-core findings on the current page; by default only the serious and critical ones."""
         if not self.page.evaluate("'axe' in window"):
             self.page.evaluate(AXE.read_text())
         options = {"iframes": False, "preload": False, "resultTypes": ["violations"]}
-        violations = self.page.evaluate("async options => (await axe.run(options)).violations", options)
+        violations = self.page.evaluate("async both => (await axe.run(...both)).violations", [within, options])
         return [
             f"{violation['id']}: {node['html'][:200]}"
             for violation in violations
-            if violation["impact"] in ("serious", "critical")
+            if any_impact or violation["impact"] in ("serious", "critical")
             for node in violation["nodes"]
         ]
 
