@@ -73,7 +73,13 @@ def disk_row(name, **fields):
 
 
 @pytest.fixture
-def sent(ui):
+def root(lab, new_ui):
+    lab.node("n1").run(["chpasswd"], stdin="root:disk test password\n")
+    return new_ui().log_in("root@pam", "disk test password")
+
+
+@pytest.fixture
+def sent(root):
     """Give n1 disks and a ZFS pool, which no lab has, and collect the requests that would change them."""
     tree = [
         {"name": "mirror-0", "children": [{"name": "/dev/sdx1", "state": "ONLINE"}, {"name": "42", "state": "UNAVAIL"}]}
@@ -94,29 +100,29 @@ def sent(ui):
     def respond(route):
         request, address = route.request, urlsplit(route.request.url)
         path = address.path.partition("/disks/")[2]
-        if request.method != "GET":
+        if request.method != "GET" and "dry-run" not in address.query:
             requests.append((request.method, path, dict(parse_qsl(request.post_data or address.query))))
         route.fulfill(json={"success": 1, "data": answers.get(path, []) if request.method == "GET" else None})
 
-    ui.page.route("**/nodes/n1/disks/**", respond)
+    root.page.route("**/nodes/n1/disks/**", respond)
     yield requests
-    ui.page.unroute_all(behavior="ignoreErrors")
+    root.page.unroute_all(behavior="ignoreErrors")
 
 
-def test_disks_are_wiped_replaced_and_pooled(ui, sent):
-    ui.go("node/n1/disks")
-    expect(ui.row("/dev/sdb").locator(".badge.error")).to_have_text(["Failed", "96%"])
-    ui.row_action("/dev/sdb", "Wipe")
+def test_disks_are_wiped_replaced_and_pooled(root, sent):
+    root.go("node/n1/disks")
+    expect(root.row("/dev/sdb").locator(".badge.error")).to_have_text(["Failed", "96%"])
+    root.row_action("/dev/sdb", "Wipe")
     with pytest.raises(AssertionError, match="Type /dev/sdb"):
-        ui.submit({"Type /dev/sdb to confirm": "/dev/sda"})
-    ui.submit({"Type /dev/sdb to confirm": "/dev/sdb"})
-    ui.add("Replace the missing disk", {"New disk": "/dev/sdd"})
-    ui.row_action("/dev/sdc", "Create storage")
-    ui.fill({"Name": "fresh", "Type": "zfs", "Layout": "raidz2"})
-    expect(ui.dialog).to_contain_text("needs at least 4 disks")
-    ui.fill({"Layout": "mirror", "Disks": ["/dev/sdc (1 TiB, S-sdc)", "/dev/sdd (4 TiB, S-sdd)"]})
-    expect(ui.dialog).to_contain_text("about 1 TiB")
-    ui.submit({"Compression": "zstd"})
+        root.submit({"Type /dev/sdb to confirm": "/dev/sda"})
+    root.submit({"Type /dev/sdb to confirm": "/dev/sdb"})
+    root.add("Replace the missing disk", {"New disk": "/dev/sdd"})
+    root.row_action("/dev/sdc", "Create storage")
+    root.fill({"Name": "fresh", "Type": "zfs", "Layout": "raidz2"})
+    expect(root.dialog).to_contain_text("needs at least 4 disks")
+    root.fill({"Layout": "mirror", "Disks": ["/dev/sdc (1 TiB, S-sdc)", "/dev/sdd (4 TiB, S-sdd)"]})
+    expect(root.dialog).to_contain_text("about 1 TiB")
+    root.submit({"Compression": "zstd"})
     pool = {"name": "fresh", "raidlevel": "mirror", "devices": "/dev/sdc,/dev/sdd", "compression": "zstd"}
     assert sent == [
         ("PUT", "wipedisk", {"disk": "/dev/sdb"}),
@@ -125,13 +131,13 @@ def test_disks_are_wiped_replaced_and_pooled(ui, sent):
     ]
 
 
-def test_a_zfs_pool_is_repaired_and_removed(ui, sent):
-    ui.go("node/n1/pools")
-    ui.row_action("tank", "Devices")
-    ui.click("Replace", ui.dialog.locator("tbody tr").filter(has_text="UNAVAIL"))
-    ui.submit({"New disk": "/dev/sdc", "Type 42 to confirm": "42"})
-    ui.page.keyboard.press("Escape")
-    ui.edit("tank", {"Wipe its disks": False, "Type tank to confirm": "tank"}, action="Remove")
+def test_a_zfs_pool_is_repaired_and_removed(root, sent):
+    root.go("node/n1/pools")
+    root.row_action("tank", "Devices")
+    root.click("Replace", root.dialog.locator("tbody tr").filter(has_text="UNAVAIL"))
+    root.submit({"New disk": "/dev/sdc", "Type 42 to confirm": "42"})
+    root.page.keyboard.press("Escape")
+    root.edit("tank", {"Wipe its disks": False, "Type tank to confirm": "tank"}, action="Remove")
     assert sent == [
         ("POST", "replace", {"disk": "/dev/sdc", "old": "42", "pool": "tank"}),
         ("DELETE", "zfs/tank", {"cleanup-config": "1", "cleanup-disks": "0"}),
