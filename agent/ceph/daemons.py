@@ -91,7 +91,8 @@ async def _make_monitor(ceph: Ceph, handle: TaskHandle, daemon: str, wanted: str
     own = await host.addresses()
     networks = conf.get(ceph.config, "public_network")
     address = conf.address_in(networks, [one for one in own if not wanted or one.startswith(f"{wanted}/")])
-    target, name = host.directory(daemon), daemon.partition(".")[2]
+    target = host.directory(daemon)
+    name = daemon.partition(".")[2]
     if target.exists() and conf.get(ceph.config, "public_addr", daemon):
         await asyncio.to_thread(ceph.install_config)
         return
@@ -149,7 +150,8 @@ async def delete(ceph: Ceph, guests: OperationContext, handle: TaskHandle, reque
     daemon = f"{kind}.{request.id}"
     async with lock(ceph):
         rows = {one["name"]: one for one in await reports.daemons(ceph, kind)}
-        row, is_local = rows.get(request.id), daemon in host.daemons()
+        row = rows.get(request.id)
+        is_local = daemon in host.daemons()
         if row is None:
             raise NotFound(f"Ceph has no {daemon}", remedy=f"see 'kvorum ceph {kind} list'")
         if not is_local and row["state"] != "stopped":

@@ -23,8 +23,9 @@ from kvorum.config.options.storage import setting
 from kvorum.errors import AlreadyExists, InvalidInput, KvorumError, Refused, TaskFailed, Unreachable
 from kvorum.v1 import ceph_pb2 as pb
 
-from . import CONFIG, KEYRING, conf, host, managed, rules, upkeep
+from . import CONFIG, KEYRING, conf, host, rules, upkeep
 from .cluster import TIMEOUT_S, Ceph
+from .lookup import managed
 from .plan import Existing, HostFacts, Plan, Step, disks_by_node, make_plan
 
 FILE_MAX = 1 << 16
@@ -89,7 +90,8 @@ async def join(ceph: Ceph, handle: TaskHandle) -> None:
     monmap, versions, _ = await ceph.ask_all("mon dump", "mon versions", ("auth get", {"entity": "mon."}))
     if monmap["fsid"] != conf.get(ceph.config, "fsid").lower():
         raise Refused(f"the monitors belong to the Ceph cluster {monmap['fsid']}", remedy="check fsid and mon_host")
-    own, releases = await host.release(), [rules.release_of(one) for one in versions]
+    own = await host.release()
+    releases = [rules.release_of(one) for one in versions]
     if problem := rules.release_problem(own, releases, is_client=True):
         raise Refused(f"{ceph.node} cannot use this Ceph cluster: {problem}")
     if problem := rules.release_problem(own, releases):

@@ -64,14 +64,16 @@ async def remove_monitor(ceph: Ceph, guests: OperationContext, name: str) -> Non
 
 async def wait_for_recovery(ceph: Ceph, handle: TaskHandle) -> None:
     """Wait until all data has all its copies, for as long as that makes progress. Raises Timeout."""
-    last, since = "-", time.monotonic()
+    last = "-"
+    since = time.monotonic()
     while True:
         try:
             problem = rules.recovery_problem(await ceph.ask("status"))
         except Unreachable as error:
             problem = error.message
         if problem != last:
-            last, since = problem, time.monotonic()
+            last = problem
+            since = time.monotonic()
             handle.progress(-1.0, f"waiting: {problem}" if problem else "all placement groups are clean")
         elif not problem and time.monotonic() - since > SETTLE_S:
             return

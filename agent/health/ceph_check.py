@@ -5,7 +5,7 @@ import shutil
 from collections.abc import Sequence
 from contextlib import suppress
 
-from agent.ceph import managed
+from agent.ceph.lookup import managed
 from agent.context import AgentContext
 from agent.guests.context import OperationContext
 from agent.ha.commands import manager_status
@@ -40,7 +40,8 @@ class CephCheck(Check):
                 await asyncio.to_thread(ceph.install_config)
             health, monmap = await ceph.ask_all("health", "mon dump")
         except Unreachable as error:
-            cause, remedy = sentence(error.message), sentence(error.remedy)
+            cause = sentence(error.message)
+            remedy = sentence(error.remedy)
             found.append(
                 Finding("ceph-down", ceph.node, Severity.error, f"nodes/{ceph.node}", cause, remedy, ceph.node)
             )
@@ -53,6 +54,7 @@ class CephCheck(Check):
             await upkeep.follow_monitors(ceph, self._host, monmap)
         for one in reports.warnings(health):
             if not one["muted"]:
-                cause, remedy = sentence(f"Ceph: {one['message']}"), sentence(one["remedy"])
+                cause = sentence(f"Ceph: {one['message']}")
+                remedy = sentence(one["remedy"])
                 found.append(Finding("ceph-warning", one["code"], Severity[one["severity"]], CLUSTER, cause, remedy))
         return Result(found, INTERVAL_S)

@@ -8,7 +8,7 @@ from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
 
-from agent.ceph import managed as managed_ceph
+from agent.ceph.lookup import managed as managed_ceph
 from agent.context import AgentContext
 from agent.doctor.report import diagnose
 from agent.guests.context import OperationContext

@@ -13,7 +13,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from agent.ceph import if_managed
+from agent.ceph.lookup import if_managed
 from agent.context import AgentContext
 from agent.guests.inventory import Inventory
 from agent.ha import admission as ha_admission

@@ -11,7 +11,7 @@ from google.protobuf import timestamp_pb2
 
 from agent.access.authn.setup import SetupTickets
 from agent.access.caller import current_caller
-from agent.ceph import if_managed
+from agent.ceph.lookup import if_managed
 from agent.context import AgentContext
 from agent.doctor.store_faults import LAGGING
 from agent.health.monitor import HealthMonitor

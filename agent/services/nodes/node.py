@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from agent.access.caller import current_caller
-from agent.ceph import if_managed
+from agent.ceph.lookup import if_managed
 from agent.context import AgentContext
 from agent.doctor.checks import Check
 from agent.doctor.report import diagnose

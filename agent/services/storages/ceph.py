@@ -7,7 +7,8 @@ import time
 from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
-from agent.ceph import UNDO_OSD, managed
+from agent.ceph import UNDO_OSD
+from agent.ceph.lookup import managed
 from agent.health.ceph_check import CephCheck
 from agent.services.idempotency import idempotent
 from agent.services.node_rpc import NodeRpcService, on_node

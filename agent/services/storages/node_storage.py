@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from agent.ceph import managed
+from agent.ceph.lookup import managed
 from agent.datacenter import disk_upkeep
 from agent.datacenter.disk_storage import check_setup, set_up
 from agent.guests.volume_access import orphaned_volumes

@@ -134,12 +134,13 @@ def init(session: Session, /, dry_run: bool, yes: bool, wait: bool, output: str,
         f"Ceph will have {plan.raw_bytes / GIB:.0f} GiB, of which guests can use {plan.usable_bytes / GIB:.0f} GiB."
     )
     lines = [*(f"{number}. {text}" for number, text in enumerate(plan.steps, 1)), capacity]
-    if dry_run or plan.problems or output != "json":
-        notes = [*(f"warning: {one}" for one in plan.warnings), *(f"problem: {one}" for one in plan.problems)]
+    notes = [*(f"warning: {one}" for one in plan.warnings), *(f"problem: {one}" for one in plan.problems)]
+    if dry_run or plan.problems:
         print_result(output, plan, lines=() if plan.problems else lines, notes=notes)
     if plan.problems:
         raise Refused("Ceph cannot be set up", remedy="fix the problems above; nothing was changed")
     if not dry_run:
+        click.echo("\n".join([*lines, *notes]), err=True)
         if plan.steps and not yes:
             click.confirm("Continue?", abort=True, err=True)
         _send(session, "SetUpCeph", {"setup": setup}, wait=wait, output=output)
