@@ -94,7 +94,7 @@ class Option:
 
     def as_dict(self) -> dict[str, Any]:
         """Return the declaration as JSON data, for forms and listings."""
-        found = {one.name: getattr(self, one.name) for one in fields(Option) if one.name != "check"}
+        found = {one.name: getattr(self, one.name) for one in fields(Option) if one.name not in ("check", "cautions")}
         found |= {"label": self.label or self.name, "choices": list(self.choices)}
         found["properties"] = [one.as_dict() for one in self.properties]
         return {name: value for name, value in found.items() if value is not None}

@@ -1,3 +1,4 @@
+import json
 import runpy
 from pathlib import Path
 
@@ -64,3 +65,8 @@ def test_the_web_ui_knows_the_same_drive_buses():
 def test_a_doubtful_address_is_accepted_with_a_warning(value, warning):
     found = check_value(options.find("ct", "net0"), "net0", value)
     assert len(found) == bool(warning) and warning in "".join(found)
+
+
+def test_every_declaration_can_be_listed_as_json():
+    listed = json.loads(json.dumps([option.as_dict() for table in options.OPTIONS.values() for option in table]))
+    assert {"net", "ipconfig"} <= {option["name"] for option in listed}
