@@ -18,7 +18,11 @@ def daemon_cpu_s(node: Node) -> dict[str, float]:
 
 def daemon_memory_mb(node: Node) -> float:
     """Return the daemons' proportional set size."""
-    summaries = (node.path(f"/proc/{pid}/smaps_rollup") for pids in _daemon_pids(node).values() for pid in pids)
+    return memory_mb(node, [pid for pids in _daemon_pids(node).values() for pid in pids])
+
+
+def memory_mb(node: Node, pids: Sequence[int]) -> float:
+    summaries = (node.path(f"/proc/{pid}/smaps_rollup") for pid in pids)
     return sum(int(path.read_text().partition("\nPss:")[2].split()[0]) for path in summaries) * 1024 / 1e6
 
 
