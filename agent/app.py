@@ -67,6 +67,7 @@ class Agent:
         self._accelerator = accelerator or Accelerator("tcg")
         self._local: Listener | None = None
         self._front: Listener | None = None
+        self._changes = ChangeCounterReader(paths.clusterfs_mark)
         self.services = Services()
         self.background = Background()
         clusterfs = LocalClusterfs(paths.clusterfs_socket)
@@ -123,9 +124,11 @@ class Agent:
         return self.identity.name if self.identity is not None else self.core.host_name()
 
     async def _store_index(self) -> int:
-        """Return the store's applied log index, or 0 if it is not available promptly."""
+        """Return the log index of the store's last change or a later one, or 0 if it is not available promptly."""
         if self.identity is None:
             return 0
+        if index := self._changes.index():
+            return index
         clusterfs = self.core.clusterfs
         try:
             status = await clusterfs.ask(

@@ -9,7 +9,7 @@ import fcntl
 import logging
 import threading
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import IO
@@ -17,7 +17,7 @@ from typing import IO
 from msgspec import structs
 
 from clusterfs import cluster_time
-from clusterfs.change_counter import STATUS_NAME, ChangeCounter
+from clusterfs.change_counter import STATUS_NAME, ChangeCounter, TreeCounter
 from clusterfs.fuse.abort_helper import AbortHelper
 from clusterfs.replica import peer_cache as seeds
 from clusterfs.replica.interfaces import ReplicaFactory
@@ -112,7 +112,7 @@ class Daemon:
         self._following: threading.Thread | None = None
         self._lock_file: IO[bytes] | None = None
         self._cutoff: AbortHelper | None = None
-        self._mark: ChangeCounter | None = None
+        self._mark: TreeCounter | None = None
         self._status_mark: ChangeCounter | None = None
 
     def lock(self) -> None:
@@ -128,7 +128,7 @@ class Daemon:
             time.sleep(0.01)
         self._cutoff = AbortHelper(self._places.mount, lock=self._lock_file.fileno())
         if self._places.mark is not None:
-            self._mark = ChangeCounter(self._places.mark)
+            self._mark = TreeCounter(self._places.mark)
             self._status_mark = ChangeCounter(self._places.mark.with_name(STATUS_NAME))
 
     def resume(self) -> None:
@@ -370,9 +370,9 @@ class Daemon:
         self._note_change()
         self._note_status_change()
 
-    def _note_change(self) -> None:
+    def _note_change(self, paths: Iterable[str] = ("",), index: int = 0) -> None:
         if self._mark is not None:
-            self._mark.change()
+            self._mark.change(paths, index)
 
     def _note_status_change(self) -> None:
         if self._status_mark is not None:

@@ -28,7 +28,7 @@ from .replica.links import AppliedLinks, LinkFollower
 from .replica.lock_expiry import expire_locks
 from .replica.peer_cache import PeerCache
 from .replica.proposer import Author, Proposer, Quorum
-from .replica.state_machine import StoreMachine
+from .replica.state_machine import OnChange, StoreMachine
 from .replica.voter_reconciler import VoterReconciler
 from .state import format_version, usage
 from .state.apply import State
@@ -59,7 +59,7 @@ class ReplicaRuntime:
         make_replica: ReplicaFactory,
         on_broken: Callable[[AssertionError], None],
         on_identity: Callable[[Identity], None] = lambda _identity: None,
-        on_change: Callable[[], None] = lambda: None,
+        on_change: OnChange = lambda _paths, _index: None,
         on_status_change: Callable[[], None] = lambda: None,
         time_file: Path | None = None,
     ) -> None:

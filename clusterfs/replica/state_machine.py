@@ -28,6 +28,8 @@ from clusterfs.state.tree import Directory, lookup
 
 log = logging.getLogger(__name__)
 
+OnChange = Callable[[Iterable[str], int], None]
+
 EVENT_RING = 10_000
 
 
@@ -77,13 +79,13 @@ class StoreMachine:
         clock: Callable[[], float] = boottime_s,
         ring: int = EVENT_RING,
         on_broken: Callable[[AssertionError], None] = lambda _error: None,
-        on_change: Callable[[], None] = lambda: None,
+        on_change: OnChange = lambda _paths, _index: None,
         stamp_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
     ) -> None:
         """Create an empty state machine.
 
         `on_broken` receives a failed assertion before it propagates to Raft, and should exit the process. `on_change`
-        runs after the tree changes and before any client gets a response.
+        gets the changed paths and the log index, after the tree changes and before any client gets a response.
         """
         self._on_change = on_change
         self._stamp_ms = stamp_ms
@@ -173,7 +175,7 @@ class StoreMachine:
             self._batches.clear()
             self._compacted_index, self._run = index, secrets.token_hex(8)
             self._view = StateView(state, index, before.guests_version + 1, before.members_version + 1)
-            self._on_change()
+            self._on_change([""], index)
             self._note_locks()
             self._sessions_seen = {}
             self._note_sessions(state)
@@ -262,7 +264,7 @@ class StoreMachine:
                 self._note_sessions(view.state)
             self._view = view
             if events:
-                self._on_change()
+                self._on_change([path for event in events for path in _paths(event)], view.index)
                 self._batches.append(EventBatch(view.index, events))
                 while len(self._batches) > self._ring:
                     self._compacted_index = self._batches.popleft().index

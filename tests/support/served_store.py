@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import grpc
 
-from clusterfs.change_counter import ChangeCounter
+from clusterfs.change_counter import TreeCounter
 from clusterfs.client import StoreClient
 from clusterfs.replica.state_machine import StoreMachine
 from clusterfs.services.store import StoreService
@@ -20,7 +20,7 @@ class ServedStore(StoreService):
 
     def __init__(self, directory, **options):
         self.counter_path = directory / "counter"
-        self._counter = ChangeCounter(self.counter_path)
+        self._counter = TreeCounter(self.counter_path)
         self.client = StoreClient(directory / "store.sock")
         self.listed, self.after_page = [], lambda: None
         self._running = SimpleNamespace()

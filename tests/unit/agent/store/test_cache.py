@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from agent.store.cache import CachedStore
-from clusterfs.change_counter import ChangeCounter, ChangeCounterReader
+from clusterfs.change_counter import ChangeCounterReader, TreeCounter
 from kvorum.errors import NotFound
 
 
@@ -41,7 +41,7 @@ async def test_file_is_cached_until_counter_changes(tmp_path: Path) -> None:
     for _ in range(2):
         assert (await remembered.get("a")).content == b"1"
     assert len(store.asked) == 2, "no change counter yet"
-    mark = ChangeCounter(tmp_path / "mark")
+    mark = TreeCounter(tmp_path / "mark")
     for _ in range(3):
         assert (await remembered.get("a")).content == b"1"
     assert len(store.asked) == 3
@@ -54,7 +54,7 @@ async def test_file_is_cached_until_counter_changes(tmp_path: Path) -> None:
 
 async def test_absence_is_cached_but_not_while_the_store_is_disconnected(tmp_path: Path) -> None:
     store = FakeStore({})
-    mark = ChangeCounter(tmp_path / "mark")
+    mark = TreeCounter(tmp_path / "mark")
     remembered = CachedStore(store, ChangeCounterReader(tmp_path / "mark"))
     for _ in range(2):
         with pytest.raises(NotFound):
@@ -67,3 +67,15 @@ async def test_absence_is_cached_but_not_while_the_store_is_disconnected(tmp_pat
     del store.files["a"]
     with pytest.raises(NotFound):
         await remembered.get("a")
+
+
+async def test_a_change_spares_what_is_cached_about_other_paths(tmp_path: Path) -> None:
+    store = FakeStore({"a/1": b"", "b/1": b"", "c/1": b""})
+    mark = TreeCounter(tmp_path / "mark")
+    remembered = CachedStore(store, ChangeCounterReader(tmp_path / "mark"))
+    for _ in range(2):
+        store.asked.clear()
+        for path in store.files:
+            await remembered.get(path)
+        mark.change(["a/1", "b"], 7)
+    assert store.asked == ["a/1", "b/1"]
