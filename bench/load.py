@@ -15,6 +15,7 @@ from bench import etcd
 from bench.nodes import OPTIONS, Node
 from bench.rows import Burst
 from bench.run import BenchmarkError
+from clusterfs.client import StoreClient
 from kvorum.v1 import store_pb2, store_pb2_grpc
 
 # Number of paths that the writes cycle through.
@@ -140,6 +141,16 @@ def our_many(node: Node, content: bytes, outstanding: int, seconds: float) -> Bu
             return await many(call, outstanding, seconds)
 
     return asyncio.run(run(node.socket))
+
+
+def our_many_batched(node: Node, content: bytes, outstanding: int, seconds: float) -> Burst:
+    """Write through the agent's store client, which sends concurrent writes in one call."""
+
+    async def run() -> Burst:
+        async with StoreClient(node.socket) as client:
+            return await many(lambda number: client.write(f"bench/{number % NAMES}", content), outstanding, seconds)
+
+    return asyncio.run(run())
 
 
 def our_many_inside(node: Node, size: int, outstanding: int, seconds: float) -> Burst:

@@ -7,6 +7,7 @@ daemon restart. Responses are plain kvorum.v1 messages with no reference to the 
 import asyncio
 import os
 from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self, TypeVar
@@ -14,14 +15,24 @@ from typing import Any, Self, TypeVar
 import grpc
 import grpc.aio
 
+from clusterfs import write_batches
 from clusterfs.listing import Listing as Listing  # noqa: PLC0414 - re-exported
 from clusterfs.listing import ListingCopy
 from kvorum._internal import dry_run
 from kvorum._internal.timeouts import WRITE_TIMEOUT_S
-from kvorum.errors import KvorumError, Unreachable
+from kvorum.errors import KvorumError, Unreachable, Unsupported
 from kvorum.node import CLUSTERFS_SOCKET
-from kvorum.rpc import from_rpc_error
-from kvorum.v1 import replica_pb2, replica_pb2_grpc, status_pb2, status_pb2_grpc, store_pb2, store_pb2_grpc
+from kvorum.rpc import _CLASSES, from_rpc_error
+from kvorum.v1 import (
+    batch_pb2,
+    batch_pb2_grpc,
+    replica_pb2,
+    replica_pb2_grpc,
+    status_pb2,
+    status_pb2_grpc,
+    store_pb2,
+    store_pb2_grpc,
+)
 
 READ_S = 5.0
 WRITE_S = WRITE_TIMEOUT_S
@@ -61,6 +72,7 @@ class StoreClient:
         self._source = source
         self._channel: grpc.aio.Channel | None = None
         self._stubs: dict[type, Any] = {}
+        self._batches = write_batches.WriteBatches(self._write_each)
         # By path and `recursive`.
         self._copies: dict[tuple[str, bool], ListingCopy] = {}
 
@@ -156,8 +168,31 @@ class StoreClient:
             request.precondition.expected_version = expected_version
         elif absent:
             request.precondition.absent = True
+        dry_run.stop_before(request)
+        if len(content) <= write_batches.BYTES_MAX:
+            return await self._batches.write((author, source, deadline_s), request)
         answer = await self._call(self._store.WriteEntry, request, deadline_s, author=author, source=source)
         return answer.entry
+
+    async def _write_each(
+        self, sender: write_batches.Sender, writes: Sequence[store_pb2.WriteEntryRequest]
+    ) -> Sequence[store_pb2.Entry | KvorumError]:
+        author, source, deadline_s = sender
+        # A daemon of an older release has no batches.
+        with suppress(Unsupported):
+            if len(writes) > 1:
+                method = self._stub(batch_pb2_grpc.BatchServiceStub).BatchWriteEntries
+                request = batch_pb2.BatchWriteEntriesRequest(writes=writes)
+                answer = await self._call(method, request, deadline_s, author=author, source=source)
+                return [_error_of(one.failure) if one.HasField("failure") else one.entry for one in answer.outcomes]
+
+        async def alone(write: store_pb2.WriteEntryRequest) -> store_pb2.Entry | KvorumError:
+            try:
+                return (await self._call(self._store.WriteEntry, write, deadline_s, author=author, source=source)).entry
+            except KvorumError as error:
+                return error
+
+        return [await alone(writes[0])] if len(writes) == 1 else await asyncio.gather(*map(alone, writes))
 
     async def write_all(
         self,
@@ -507,6 +542,11 @@ def _sync(
         return method(request, timeout=deadline_s)
     except grpc.RpcError as error:
         raise _convert_error(error) from error
+
+
+def _error_of(failure: batch_pb2.WriteFailure) -> KvorumError:
+    kind = _CLASSES.get(failure.reason, KvorumError)
+    return kind(failure.message, remedy=failure.remedy, details=dict(failure.details))
 
 
 def _convert_error(error: grpc.RpcError) -> KvorumError:

@@ -13,6 +13,7 @@ from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection
 
 from clusterfs.daemon import Daemon
+from clusterfs.services.batch import BatchService
 from clusterfs.services.history import HistoryService
 from clusterfs.services.lock import LockService
 from clusterfs.services.replica import ReplicaService
@@ -21,6 +22,7 @@ from clusterfs.services.status import MAX_STATUS_WATCHES, StatusService
 from clusterfs.services.store import MAX_WATCHES, StoreService
 from kvorum.errors import KvorumError
 from kvorum.v1 import (
+    batch_pb2_grpc,
     history_pb2,
     history_pb2_grpc,
     lock_pb2,
@@ -60,7 +62,9 @@ class Server:
                 ("grpc.max_send_message_length", MAX_MESSAGE_BYTES),
             ],
         )
-        store_pb2_grpc.add_StoreServiceServicer_to_server(StoreService(daemon), self._server)
+        store = StoreService(daemon)
+        store_pb2_grpc.add_StoreServiceServicer_to_server(store, self._server)
+        batch_pb2_grpc.add_BatchServiceServicer_to_server(BatchService(store), self._server)
         history_pb2_grpc.add_HistoryServiceServicer_to_server(HistoryService(daemon), self._server)
         lock_pb2_grpc.add_LockServiceServicer_to_server(LockService(daemon), self._server)
         settings_pb2_grpc.add_SettingsServiceServicer_to_server(SettingsService(daemon), self._server)

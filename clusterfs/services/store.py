@@ -78,13 +78,16 @@ class StoreService(store_pb2_grpc.StoreServiceServicer):
     def WriteEntry(
         self, request: store_pb2.WriteEntryRequest, context: grpc.ServicerContext
     ) -> store_pb2.WriteEntryResponse:
+        return store_pb2.WriteEntryResponse(entry=self.write(request, context))
+
+    def write(self, request: store_pb2.WriteEntryRequest, context: grpc.ServicerContext) -> store_pb2.Entry:
         write = _write(request.path, request.content, request.precondition, parents=request.parents)
         op: Mkdir | Write = write
         if request.directory:
             if write.expected_version is not None:
                 raise InvalidInput("expected_version cannot be used with a directory", field="precondition")
             op = Mkdir(request.path, parents=request.parents, exist_ok=not write.absent)
-        return store_pb2.WriteEntryResponse(entry=done_entry(self._commit(op, request, context)))
+        return done_entry(self._commit(op, request, context))
 
     @unary_handler
     def WriteEntries(

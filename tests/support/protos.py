@@ -7,13 +7,13 @@ from google.protobuf.message_factory import GetMessageClass
 
 import kvorum.v1
 
-# Service descriptor to gRPC module. Only clusterfs serves ReplicaService, on its own socket.
+# Service descriptor to gRPC module. Only clusterfs serves ReplicaService and BatchService, on its own socket.
 SERVICES = {
     service: import_module(f"{module.name}_grpc")
     for module in pkgutil.iter_modules(kvorum.v1.__path__, "kvorum.v1.")
     if module.name.endswith("_pb2")
     for service in import_module(module.name).DESCRIPTOR.services_by_name.values()
-    if service.name != "ReplicaService"
+    if service.name not in ("ReplicaService", "BatchService")
 }
 METHODS = {f"/{service.full_name}/{method.name}": method for service in SERVICES for method in service.methods}
 REQUESTS = {name: GetMessageClass(method.input_type) for name, method in METHODS.items()}

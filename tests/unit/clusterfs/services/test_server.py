@@ -530,3 +530,27 @@ async def test_a_second_identity_change_does_not_wait_for_the_retry_delay(node: 
             while len(node.groups) <= restarts or N1 not in node.group.replica.machine.state.members:
                 await asyncio.sleep(0.05)
         assert node.daemon.running.identity.name == name
+
+
+async def test_writes_of_one_moment_share_a_call_but_not_their_fate(node: Node, monkeypatch) -> None:
+    await node.activate()
+    await node.client.write("taken", b"first")
+    sizes = []
+    real_call = node.client._call
+
+    async def counted(method, request, *arguments, **options):
+        sizes.append(len(getattr(request, "writes", [request])))
+        return await real_call(method, request, *arguments, **options)
+
+    monkeypatch.setattr(node.client, "_call", counted)
+    writes = [node.client.write(f"f{number}", b"%d" % number) for number in range(70)]
+    withdrawn = asyncio.ensure_future(node.client.write("withdrawn"))
+    asyncio.get_running_loop().call_soon(withdrawn.cancel)
+    refused, *made = await asyncio.gather(node.client.write("taken", absent=True), *writes, return_exceptions=True)
+    assert isinstance(refused, errors.AlreadyExists) and "taken" in refused.message
+    assert [entry.path for entry in made] == [f"f{number}" for number in range(70)]
+    assert sum(sizes) == 71 and len(sizes) == 2
+    assert {entry.path: entry.content for entry in await node.client.list(with_content=True)}.items() >= {
+        ("f69", b"69"),
+        ("taken", b"first"),
+    }
