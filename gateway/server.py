@@ -205,8 +205,9 @@ class Gateway:
         is_proved = is_public
         if not is_public and credential is None:
             raise ApiError(401, NO_TICKET)
-        if not is_public and method != "GET":
-            assert credential is not None
+        # A small request with an API token needs no call of its own: its handler's first RPC checks the token.
+        is_large = (request.content_length or 0) > LOGIN_BODY_MAX_BYTES or (route and route.operation.takes_file)
+        if not is_public and method != "GET" and credential and (credential.needs_csrf or is_large):
             token = request.headers.get(CSRF_HEADER, "")
             # Proxmox VE clients omit the CSRF token on uploads, so rely on the browser's origin headers there.
             is_spared = route is not None and route.operation.takes_file and not is_cross_origin(request.headers)

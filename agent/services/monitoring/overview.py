@@ -6,6 +6,7 @@ import asyncio
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import Any
 
 import msgspec
@@ -20,14 +21,16 @@ from agent.services.registry import Registry
 from agent.storage.manager import PATH as STORAGE_CFG
 from agent.storage.monitor import HEALTH_PREFIX, Health
 from agent.store.connection import READ_TIMEOUT_S
+from agent.store.edit import load
 from agent.store.ha_resources import IGNORED, HaResources
+from agent.store.reader import GuestStore
 from clusterfs.change_counter import NO_COUNTER, ChangeCounterReader
 from ha.config.resources import RESOURCES_CFG
 from ha.status import MANAGER_STATUS, parse_manager_status
 from kvorum.config import SectionConfig
 from kvorum.config.user_cfg import USER_CFG, UserConfig
 from kvorum.errors import ConfigError
-from kvorum.ids import node_resource, parse_node_resource
+from kvorum.ids import Vmid, node_resource, parse_node_resource
 from kvorum.v1 import cluster_pb2, guest_pb2, overview_pb2_grpc, status_pb2
 from kvorum.v1 import overview_pb2 as pb
 
@@ -66,8 +69,9 @@ class GuestMessageCache:
 
 
 class OverviewService(overview_pb2_grpc.OverviewServiceServicer):
-    def __init__(self, core: MembershipContext, inventory: Inventory) -> None:
+    def __init__(self, core: MembershipContext, inventory: Inventory, store: GuestStore) -> None:
         self._core = core
+        self._store = store
         self._status = ClusterStatus(core)
         self._inventory = inventory
         self._mark = ChangeCounterReader(core.paths.clusterfs_mark)
@@ -77,6 +81,8 @@ class OverviewService(overview_pb2_grpc.OverviewServiceServicer):
 
     async def ListResources(self, request: pb.ListResourcesRequest, context: Any) -> pb.ListResourcesResponse:
         identity = self._core.require_identity()
+        if request.vmid:
+            return pb.ListResourcesResponse(guests=[await self._one_guest(Vmid(request.vmid))])
         wanted = request.node and node_resource(parse_node_resource(request.node))
         view, stored, loads = await asyncio.gather(
             self._core.membership.fresh(), self._read_store(), self._cached_loads()
@@ -98,6 +104,15 @@ class OverviewService(overview_pb2_grpc.OverviewServiceServicer):
                 if not node.witness and (not storage.nodes or node.name.removeprefix("nodes/") in storage.nodes)
             ],
         )
+
+    async def _one_guest(self, vmid: Vmid) -> pb.GuestOverview:
+        file = await self._inventory.find(vmid)
+        view = await self._core.membership.fresh()
+        online = {member.name for member in view.members if view.is_online(member)}
+        published = await self._read_status(f"{overview.GUEST_PREFIX}{vmid}")
+        loads = {key: split_record(value) for key, value in published.items()}
+        pools, _ = await self._pools()
+        return guest_message(overview.listed_guest(file), loads, online, await self._ha_states(), pools)
 
     def _guest_messages(
         self, stored: StoreSnapshot, loads: Records, online: frozenset[str]
@@ -145,33 +160,37 @@ class OverviewService(overview_pb2_grpc.OverviewServiceServicer):
         return {value.key: value.value for node in answer.nodes if node.age_seconds < FRESH_S for value in node.values}
 
     async def _ha_states(self) -> Mapping[str, str]:
-        try:
-            status = parse_manager_status(await self._read(MANAGER_STATUS))
-        except ConfigError:
-            return {}
-        nodes = {node_resource(name): str(state) for name, state in status.node_status.items()}
-        services = {sid: str(service.state) for sid, service in status.service_status.items()}
-        return nodes | await self._ignored_resources() | services
-
-    async def _ignored_resources(self) -> dict[str, str]:
-        """Return the state of the ignored HA resources, which the manager's status leaves out."""
-        content = await self._read(RESOURCES_CFG)
-        if IGNORED.encode() not in content:
-            return {}
-        states = HaResources(SectionConfig.load(content, RESOURCES_CFG), version=0).states
-        return {sid: state for sid, state in states.items() if state == IGNORED}
+        return _parse_ha_states(await self._read(MANAGER_STATUS), await self._read(RESOURCES_CFG))
 
     async def _pools(self) -> tuple[Mapping[int, str], Sequence[str]]:
         """Return each guest's pool, and the IDs of all pools."""
-        try:
-            pools = UserConfig.parse(await self._read(USER_CFG)).pools
-        except ConfigError:
-            return {}, ()
-        return {vmid: pool.id for pool in pools.values() for vmid in pool.guests}, sorted(pools)
+        return _parse_pools(await self._read(USER_CFG))
 
     async def _read(self, path: str) -> bytes:
-        entry = await self._core.clusterfs.read(path)
-        return entry.content if entry is not None else b""
+        return (await load(self._store, path))[0]
+
+
+@lru_cache(maxsize=1)
+def _parse_ha_states(manager_status: bytes, resources: bytes) -> Mapping[str, str]:
+    try:
+        status = parse_manager_status(manager_status)
+    except ConfigError:
+        return {}
+    nodes = {node_resource(name): str(state) for name, state in status.node_status.items()}
+    services = {sid: str(service.state) for sid, service in status.service_status.items()}
+    # The manager's status leaves out the ignored resources.
+    has_ignored = IGNORED.encode() in resources
+    requested = HaResources(SectionConfig.load(resources, RESOURCES_CFG), version=0).states if has_ignored else {}
+    return nodes | {sid: state for sid, state in requested.items() if state == IGNORED} | services
+
+
+@lru_cache(maxsize=1)
+def _parse_pools(user_cfg: bytes) -> tuple[Mapping[int, str], Sequence[str]]:
+    try:
+        pools = UserConfig.parse(user_cfg).pools
+    except ConfigError:
+        return {}, ()
+    return {vmid: pool.id for pool in pools.values() for vmid in pool.guests}, sorted(pools)
 
 
 def node_message(node: cluster_pb2.Node, loads: Records, ha_state: str = "") -> pb.NodeOverview:
@@ -255,5 +274,5 @@ def storage_message(storage: ListedStorage, node: str, loads: Records) -> pb.Sto
 
 
 def register(registry: Registry) -> None:
-    service = OverviewService(registry.core, registry.guests.host.inventory)
+    service = OverviewService(registry.core, registry.guests.host.inventory, registry.guests.host.store)
     overview_pb2_grpc.add_OverviewServiceServicer_to_server(service, registry.server)

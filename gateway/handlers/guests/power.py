@@ -1,5 +1,6 @@
 """Power operations for guests and nodes, and current guest status."""
 
+import asyncio
 from typing import Any
 
 from gateway.call import Call
@@ -20,7 +21,8 @@ from kvorum.v1.vm_pb2 import HibernateVmRequest
 async def show_current(call: Call, kind: str) -> Value:
     """Return a guest's status. The power state is queried live; usage comes from the node's last report."""
     guest = await find(call, kind)
-    found = await call.agent.ask(overview_pb2.ListResourcesRequest(node=guest.node))
+    request = overview_pb2.ListResourcesRequest(node=guest.node, vmid=guest.vmid)
+    found, live = await asyncio.gather(call.agent.ask(request), live_status(call, guest))
     load = next((one for one in found.guests if one.vmid == guest.vmid), overview_pb2.GuestOverview())
     is_running = guest.state in (pb.GUEST_STATE_RUNNING, pb.GUEST_STATE_PAUSED)
     row: dict[str, Value] = {
@@ -54,7 +56,7 @@ async def show_current(call: Call, kind: str) -> Value:
         row["memhost"] = load.memory_host_bytes if is_running else 0
     if kind == "qemu" and _has_agent(guest):
         row["agent"] = 1
-    return row | await live_status(call, guest)
+    return row | live
 
 
 def _has_agent(guest: pb.Guest) -> bool:
