@@ -72,6 +72,8 @@ class IncomingMigration(msgspec.Struct, frozen=True, kw_only=True, tag="arrival"
 
 
 Record = OutgoingMigration | IncomingMigration
+# The suffix of an empty file beside a record, which stands for `has_source_ended`.
+_ENDED = ".ended"
 
 
 class MigrationRecords:
@@ -87,7 +89,21 @@ class MigrationRecords:
             except (OSError, msgspec.DecodeError, UnicodeDecodeError) as error:
                 log.error("migration record %s cannot be read: %s", path, error)
                 continue
+            if isinstance(record, IncomingMigration) and path.with_suffix(_ENDED).exists():
+                record = msgspec.structs.replace(record, has_source_ended=True)
             self._records[self._key(record)] = record
+
+    def note_source_ended(self, arrival: IncomingMigration) -> IncomingMigration:
+        """Record that the source process has ended, while the guest is paused."""
+        ended = msgspec.structs.replace(arrival, has_source_ended=True)
+        if arrival.renamed:
+            # After a power cut, this keeps recovery from freeing volumes that the guest may have written.
+            self.save(ended)
+        else:
+            # Only the guest's memory depends on it, which a power cut takes too. That needs no sync.
+            (self._directory / f"{self._key(arrival)}{_ENDED}").touch(0o600)
+            self._records[self._key(arrival)] = ended
+        return ended
 
     def save(self, record: Record) -> None:
         key = self._key(record)
@@ -97,7 +113,8 @@ class MigrationRecords:
     def remove(self, record: Record) -> None:
         key = self._key(record)
         self._records.pop(key, None)
-        (self._directory / f"{key}.json").unlink(missing_ok=True)
+        for suffix in (".json", _ENDED):
+            (self._directory / f"{key}{suffix}").unlink(missing_ok=True)
 
     def departures(self) -> list[OutgoingMigration]:
         return [record for record in self._records.values() if isinstance(record, OutgoingMigration)]

@@ -256,8 +256,7 @@ async def switch_over(context: TargetContext, arrival: IncomingMigration, config
     if arrival.streamed.keys() - set(arrival.received) or not await context.is_whole(vmid):
         raise NotFound(f"guest {vmid} has not arrived")
     # Saved first: after a crash, only this distinguishes the move below from an operator's or HA's.
-    arrival = msgspec.structs.replace(arrival, has_source_ended=True)
-    context.records.save(arrival)
+    arrival = context.records.note_source_ended(arrival)
     old_path, new_path = guest_path(arrival.source, kind, vmid), guest_path(host.node(), kind, vmid)
     try:
         entry = await host.store.move(old_path, new_path, expected_version=config_version, reason="migrate")
