@@ -6,8 +6,6 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 
-import psutil
-
 from agent.hypervisors.capabilities import Balloon, BalloonState
 from agent.hypervisors.kvm import domain_memory, settings
 from agent.store.edit import load
@@ -74,6 +72,8 @@ async def adjust(context: OperationContext) -> None:
     if not limits or not isinstance(driver, Balloon):
         return
     vms = {vmid: BalloonedVm(*limits[vmid], state) for vmid, state in (await driver.balloons(limits)).items()}
+    import psutil  # large, and needed only with ballooning
+
     memory = psutil.virtual_memory()
     percent = NODE.parse((await load(context.store, node_config_path(context.node())))[0]).integer("ballooning-target")
     spare_mib = (memory.available - memory.total * (100 - percent) // 100) >> 20

@@ -1,101 +1,118 @@
 """The synchronous client, with one attribute per service."""
 
+from importlib import import_module
 from pathlib import Path
 from types import TracebackType
+from typing import TYPE_CHECKING
 
-from kvorum.client.access import AccessApi
-from kvorum.client.acme import AcmeApi
-from kvorum.client.backups import BackupApi
-from kvorum.client.ceph import CephApi
-from kvorum.client.certificates import CertificateApi
-from kvorum.client.cluster import ClusterApi
-from kvorum.client.config import ConfigApi
 from kvorum.client.connection import DEFAULT_TIMEOUT_S, Connection, choose
-from kvorum.client.consoles import ConsoleApi
-from kvorum.client.containers import ContainerApi
 from kvorum.client.credentials import Credentials
-from kvorum.client.devices import DeviceApi
-from kvorum.client.disks import DiskApi
-from kvorum.client.drain import DrainApi
-from kvorum.client.events import EventApi
-from kvorum.client.firewall import FirewallApi
-from kvorum.client.guest_agent import GuestAgentApi
-from kvorum.client.guests import GuestApi
-from kvorum.client.ha import HaApi
-from kvorum.client.health import HealthApi
-from kvorum.client.history import HistoryApi
-from kvorum.client.imports import ImportApi
-from kvorum.client.locks import LockApi
-from kvorum.client.metric_servers import MetricServerApi
-from kvorum.client.network import NetworkApi
-from kvorum.client.nodes import NodeApi
-from kvorum.client.notifications import NotificationApi
-from kvorum.client.options import OptionsApi
-from kvorum.client.quotas import QuotaApi
-from kvorum.client.realms import RealmApi
-from kvorum.client.replication import ReplicationApi
-from kvorum.client.sdn import SdnApi
-from kvorum.client.selftest import SelftestApi
-from kvorum.client.settings import SettingsApi
-from kvorum.client.snapshots import SnapshotApi
-from kvorum.client.status import StatusApi
-from kvorum.client.storages import StorageApi
-from kvorum.client.store import StoreApi
-from kvorum.client.system import SystemApi
-from kvorum.client.tasks import TaskApi
-from kvorum.client.trash import TrashApi
-from kvorum.client.updates import UpdateApi
-from kvorum.client.vms import VmApi
-from kvorum.client.volumes import VolumeApi
+
+if TYPE_CHECKING:
+    from kvorum.client.access import AccessApi
+    from kvorum.client.acme import AcmeApi
+    from kvorum.client.backups import BackupApi
+    from kvorum.client.ceph import CephApi
+    from kvorum.client.certificates import CertificateApi
+    from kvorum.client.cluster import ClusterApi
+    from kvorum.client.config import ConfigApi
+    from kvorum.client.consoles import ConsoleApi
+    from kvorum.client.containers import ContainerApi
+    from kvorum.client.devices import DeviceApi
+    from kvorum.client.disks import DiskApi
+    from kvorum.client.drain import DrainApi
+    from kvorum.client.events import EventApi
+    from kvorum.client.firewall import FirewallApi
+    from kvorum.client.guest_agent import GuestAgentApi
+    from kvorum.client.guests import GuestApi
+    from kvorum.client.ha import HaApi
+    from kvorum.client.health import HealthApi
+    from kvorum.client.history import HistoryApi
+    from kvorum.client.imports import ImportApi
+    from kvorum.client.locks import LockApi
+    from kvorum.client.metric_servers import MetricServerApi
+    from kvorum.client.network import NetworkApi
+    from kvorum.client.nodes import NodeApi
+    from kvorum.client.notifications import NotificationApi
+    from kvorum.client.options import OptionsApi
+    from kvorum.client.quotas import QuotaApi
+    from kvorum.client.realms import RealmApi
+    from kvorum.client.replication import ReplicationApi
+    from kvorum.client.sdn import SdnApi
+    from kvorum.client.selftest import SelftestApi
+    from kvorum.client.settings import SettingsApi
+    from kvorum.client.snapshots import SnapshotApi
+    from kvorum.client.status import StatusApi
+    from kvorum.client.storages import StorageApi
+    from kvorum.client.store import StoreApi
+    from kvorum.client.system import SystemApi
+    from kvorum.client.tasks import TaskApi
+    from kvorum.client.trash import TrashApi
+    from kvorum.client.updates import UpdateApi
+    from kvorum.client.vms import VmApi
+    from kvorum.client.volumes import VolumeApi
 
 
 class Client:
     """A synchronous cluster client. Use it as a context manager, or call `close()`."""
 
+    access: "AccessApi"
+    quotas: "QuotaApi"
+    realms: "RealmApi"
+    acme: "AcmeApi"
+    certificates: "CertificateApi"
+    cluster: "ClusterApi"
+    store: "StoreApi"
+    history: "HistoryApi"
+    locks: "LockApi"
+    settings: "SettingsApi"
+    options: "OptionsApi"
+    status: "StatusApi"
+    guests: "GuestApi"
+    containers: "ContainerApi"
+    network: "NetworkApi"
+    sdn: "SdnApi"
+    firewall: "FirewallApi"
+    disks: "DiskApi"
+    vms: "VmApi"
+    devices: "DeviceApi"
+    backups: "BackupApi"
+    replication: "ReplicationApi"
+    snapshots: "SnapshotApi"
+    storages: "StorageApi"
+    ceph: "CephApi"
+    imports: "ImportApi"
+    trash: "TrashApi"
+    volumes: "VolumeApi"
+    guest_agent: "GuestAgentApi"
+    consoles: "ConsoleApi"
+    nodes: "NodeApi"
+    tasks: "TaskApi"
+    drain: "DrainApi"
+    ha: "HaApi"
+    health: "HealthApi"
+    events: "EventApi"
+    notifications: "NotificationApi"
+    metric_servers: "MetricServerApi"
+    config: "ConfigApi"
+    selftest: "SelftestApi"
+    updates: "UpdateApi"
+    system: "SystemApi"
+
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
-        self.access = AccessApi(connection)
-        self.quotas = QuotaApi(connection)
-        self.realms = RealmApi(connection)
-        self.acme = AcmeApi(connection)
-        self.certificates = CertificateApi(connection)
-        self.cluster = ClusterApi(connection)
-        self.store = StoreApi(connection)
-        self.history = HistoryApi(connection)
-        self.locks = LockApi(connection)
-        self.settings = SettingsApi(connection)
-        self.options = OptionsApi(connection)
-        self.status = StatusApi(connection)
-        self.guests = GuestApi(connection)
-        self.containers = ContainerApi(connection)
-        self.network = NetworkApi(connection)
-        self.sdn = SdnApi(connection)
-        self.firewall = FirewallApi(connection)
-        self.disks = DiskApi(connection)
-        self.vms = VmApi(connection)
-        self.devices = DeviceApi(connection)
-        self.backups = BackupApi(connection)
-        self.replication = ReplicationApi(connection)
-        self.snapshots = SnapshotApi(connection)
-        self.storages = StorageApi(connection)
-        self.ceph = CephApi(connection)
-        self.imports = ImportApi(connection)
-        self.trash = TrashApi(connection)
-        self.volumes = VolumeApi(connection)
-        self.guest_agent = GuestAgentApi(connection)
-        self.consoles = ConsoleApi(connection)
-        self.nodes = NodeApi(connection)
-        self.tasks = TaskApi(connection)
-        self.drain = DrainApi(connection)
-        self.ha = HaApi(connection)
-        self.health = HealthApi(connection)
-        self.events = EventApi(connection)
-        self.notifications = NotificationApi(connection)
-        self.metric_servers = MetricServerApi(connection)
-        self.config = ConfigApi(connection)
-        self.selftest = SelftestApi(connection)
-        self.updates = UpdateApi(connection)
-        self.system = SystemApi(connection)
+
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> object:
+            """Create a service on first use, from the module of its name. Importing all would take 0.1 s."""
+            if name not in Client.__annotations__:
+                raise AttributeError(f"'Client' object has no attribute {name!r}")
+            service = getattr(import_module(f"kvorum.client.{name}"), Client.__annotations__[name])
+            return vars(self).setdefault(name, service(self._connection))
+
+    def __dir__(self) -> list[str]:
+        return [*super().__dir__(), *Client.__annotations__]
 
     @property
     def target(self) -> str:

@@ -6,8 +6,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from kvorum.config.guest import VM_DISK_KEY
-from kvorum.config.options.vm import NIC_MODELS
 from kvorum.config.properties import parse_properties, render_properties
 from kvorum.errors import InvalidInput
 
@@ -47,6 +45,9 @@ def apply_preset(preset: OsPreset, settings: Mapping[str, str]) -> dict[str, str
 
     An empty value omits a setting. Raises InvalidInput if UEFI or the TPM needs a volume and no disk names a storage.
     """
+    # Imported here, because every `kvorum vm` command loads the names of the presets.
+    from kvorum.config.options.vm import NIC_MODELS
+
     keys = ("ostype", "scsihw", "cpu", "cores", "memory", "machine", "bios", "agent")
     merged = {key: str(getattr(preset, key)) for key in keys} | dict(settings)
     for key, value in settings.items():
@@ -72,6 +73,8 @@ def _add_volume(settings: dict[str, str], key: str, defaults: Mapping[str, str])
 
 def _storage(settings: Mapping[str, str], wanted: str) -> str:
     """Return the storage of the first disk that is not a CD drive."""
+    from kvorum.config.guest import VM_DISK_KEY
+
     for key in filter(VM_DISK_KEY.fullmatch, settings):
         options = parse_properties(settings[key], default_key="file", field=key)
         if options.get("media") != "cdrom" and (match := re.match(r"([^:/]+):", options.get("file", ""))):

@@ -7,8 +7,6 @@ import stat
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
 
-from PIL import Image
-
 from kvorum.errors import CommandFailed, Timeout
 from kvorum.ids import Vmid
 
@@ -86,6 +84,8 @@ class HumanMonitor:
 def _save(png: bytes, target: Screendump) -> None:
     content = png
     if not target.is_png:
+        from PIL import Image  # large, and rarely needed
+
         Image.open(io.BytesIO(png)).convert("RGB").save(ppm := io.BytesIO(), "PPM")
         content = ppm.getvalue()
     # Scripts name files in /tmp, where another user may have put a link or a pipe.

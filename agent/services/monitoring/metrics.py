@@ -16,10 +16,9 @@ from agent.access.authz.health import visibility
 from agent.context import AgentContext
 from agent.guests.former_guests import present_since
 from agent.guests.identity import load_former
-from agent.health import exposition as health_exposition
 from agent.health.monitor import HealthMonitor
 from agent.membership.view import view_of
-from agent.metrics import cluster_graph, exposition
+from agent.metrics import cluster_graph
 from agent.metrics.recorder import Graph, Recorder
 from agent.metrics.series import Subject, Timeframe
 from agent.services.forwarding import Forwarding
@@ -132,6 +131,10 @@ class MetricsService(metrics_pb2_grpc.MetricsServiceServicer):
         return pb.GetGuestGraphResponse(graph=found)
 
     async def GetMetrics(self, request: pb.GetMetricsRequest, context: Any) -> pb.GetMetricsResponse:
+        # Imported on first use, because of the Prometheus library's size.
+        from agent.health import exposition as health_exposition
+        from agent.metrics import exposition
+
         status = await self._context.store.status()
         facts = exposition.ClusterMetrics(
             node=self._forwarding.node,
