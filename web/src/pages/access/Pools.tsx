@@ -42,7 +42,11 @@ export default function Pools() {
         {
           title: t`Quota`,
           wrap: true,
-          render: ({ poolid }) => <QuotaUse quota={quotas?.find((quota) => quota.poolid === poolid)} />,
+          render: ({ poolid }) => (
+            <span class="inline">
+              <QuotaUse quota={quotas?.find((quota) => quota.poolid === poolid)} />
+            </span>
+          ),
         },
         { title: t`Comment`, value: "comment", wrap: true },
       ]}
