@@ -103,7 +103,6 @@ export default function MetricServers() {
       path="/cluster/metrics/server"
       idKey="id"
       switchKey="disable"
-      switchParams={({ server, port }) => ({ server, port })}
       createAtItem
       pollMs={10_000}
       disabled={needs("/", "Sys.Modify")}
