@@ -29,7 +29,7 @@ def test_user_gets_a_role_that_is_explained(ui):
             "Expires": "2090-01-31",
         }
     )
-    expect(ui.row("auditor@pve")).to_contain_text("2090-01-31")
+    expect(ui.row("auditor@pve").get_by_title("2090-01-31")).to_contain_text("years")
     ui.go("datacenter/roles")
     ui.click("Add role")
     ui.submit({"Name": "Viewer", "Privileges": ["VM.Audit", "VM.Console"]})
