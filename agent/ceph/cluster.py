@@ -100,6 +100,8 @@ class Ceph:
         try:
             done = await run(command, input=text.encode(), timeout_s=TIMEOUT_S)
         except (CommandFailed, Timeout) as error:
+            if "[errno 13]" in error.message:
+                raise Unreachable("Ceph rejects the key of client.admin", remedy="check the keyring") from error
             raise Unreachable(f"{NOT_RESPONDING}: {error.message.removeprefix('python3: ')}", remedy=remedy) from error
         answers = [
             Answer(name, status, output.encode("latin-1"), message)

@@ -6,6 +6,7 @@ import time
 
 import pytest
 
+from kvorum.errors import TaskFailed
 from kvorum.v1 import ceph_pb2 as pb
 from kvorum.v1.guest_pb2 import GUEST_KIND_VM
 
@@ -214,7 +215,7 @@ def test_a_cluster_is_joined_and_a_monitor_moves(lab):
     n1.run(["rm", "/etc/kvorum/ceph.conf", "/etc/kvorum/priv/ceph.client.admin.keyring"])
     with client_of(n1) as client:
         wrong = KEY.sub("AQBQ8VFnAAAAABAAdGhpcyBpcyBubyBrZXkhIQ==", keyring)
-        with pytest.raises(Exception, match=r"(?i)permission|denied"):
+        with pytest.raises(TaskFailed, match="rejects the key"):
             client.tasks.wait(client.ceph.change(pb.JoinCephRequest(config=config, keyring=wrong)))
         assert client.ceph.report("summary") == {"configured": 0}
         client.tasks.wait(client.ceph.change(pb.JoinCephRequest(config=config, keyring=keyring)))

@@ -14,6 +14,7 @@ from ha import lrm
 from ha.keeper.processes import IncompleteScan
 from ha.runtime import lrm_executor
 from ha.runtime.lrm_executor import LrmExecutor
+from kvorum._internal.ceph import NOT_RESPONDING
 from kvorum.ids import Sid
 from kvorum.v1 import guest_pb2, task_pb2
 
@@ -123,6 +124,9 @@ async def test_a_slow_start_gets_extra_time_for_its_memory(monkeypatch, memory, 
         async def GetGuest(self, request, **_):
             return guest_pb2.GetGuestResponse(guest=guest_pb2.Guest(config={"memory": memory}))
 
+        async def GetTask(self, request, **_):
+            return task_pb2.GetTaskResponse()
+
         async def CancelTask(self, request, **_):
             cancelled.append(request.upid)
 
@@ -134,3 +138,23 @@ async def test_a_slow_start_gets_extra_time_for_its_memory(monkeypatch, memory, 
 
     await executor_of(SlowAgent([]), monkeypatch).perform(lrm.Start(Sid("vm:100"), "o1", 3))
     assert (waited, bool(cancelled)) == (waits, is_cancelled)
+
+
+@pytest.mark.parametrize(("rounds", "waits"), [(0, 1), (3, 5), (99, 16)])
+async def test_the_time_in_which_a_start_waits_for_ceph_does_not_count(monkeypatch, rounds, waits):
+    waited = []
+
+    class HungAgent(Agent):
+        async def GetTask(self, request, **_):
+            return task_pb2.GetTaskResponse(task={"phase": NOT_RESPONDING if len(waited) <= rounds else "start"})
+
+        async def GetGuest(self, request, **_):
+            return guest_pb2.GetGuestResponse()
+
+        async def WaitTask(self, request, **_):
+            waited.append(request)
+            raise grpc.aio.AioRpcError(grpc.StatusCode.DEADLINE_EXCEEDED, grpc.aio.Metadata(), grpc.aio.Metadata())
+
+    with pytest.raises(grpc.aio.AioRpcError):
+        await executor_of(HungAgent([]), monkeypatch)._wait_for_start("a task", "guests/100")
+    assert len(waited) == waits
