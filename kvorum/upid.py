@@ -31,7 +31,7 @@ WORKER_TYPES = frozenset(
     {
         *(f"{prefix}{verb}" for prefix in ("qm", "vz") for verb in _GUEST_VERBS),
         *("qmigrate", "vzmigrate", "qmmove", "move_volume", "qmreset", "qmpause", "resize"),
-        *("vzmount", "vzumount", "vzupdateimage"),
+        *("vzmount", "vztrim", "vzumount", "vzupdateimage"),
         *("vzdump", "imgcopy", "imgdel", "download", "prunebackups", "verifybackups", "restoretest", "restoreconfig"),
         *("restoredisk", "filerestore", "copybackups", "changepassword"),
         *("hastart", "hastop", "hamigrate", "harelocate"),

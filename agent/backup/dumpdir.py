@@ -8,7 +8,7 @@ from pathlib import Path, PurePosixPath
 from agent.guests.context import OperationContext
 from agent.storage import Storages
 from agent.storage.config import Entry, parse_options
-from agent.storage.file_storage import FileStorage
+from agent.storage.drivers.directory import DirectoryStorage
 from agent.storage.naming import Content, VolumeName
 from kvorum.config.sections import Section
 from kvorum.errors import InvalidInput
@@ -16,7 +16,7 @@ from kvorum.errors import InvalidInput
 STORAGE = "vzdump-dumpdir"
 
 
-class _DumpDirectory(FileStorage):
+class _DumpDirectory(DirectoryStorage):
     """A storage whose backups are in its root, and not in a subdirectory."""
 
     def parse(self, name: str) -> VolumeName:
