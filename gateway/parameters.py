@@ -81,6 +81,9 @@ def _decode_json(body: bytes) -> list[tuple[str, Raw]]:
         decoded = msgspec.json.decode(body)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         raise ApiError(400, "the request body is not valid JSON") from None
+    if decoded is None:
+        # go-proxmox sends null for a request without parameters.
+        return []
     if not isinstance(decoded, dict):
         raise ApiError(400, "the request body must be a JSON object")
     pairs: list[tuple[str, Raw]] = []

@@ -81,6 +81,9 @@ class FrameParser:
             case [b"0", length, b""]:
                 self._left = _number(length)
                 self._head = b""
+            case [b"1", b"-1", b"-1", b""]:
+                # go-proxmox sends this size if it has no terminal.
+                self._head = b""
             case [b"1", columns, rows, b""]:
                 self._head = b""
                 return Size(_number(columns), _number(rows))

@@ -165,7 +165,8 @@ def _add_tracking(node: ResolvedFile, inputs: Inputs, result: Compiled) -> None:
     result.sysctls = {name: node.options[name] for name in CONNTRACK_LIMITS if name in node.options}
     if size := result.sysctls.get("nf_conntrack_max"):
         # The hash table must grow with the limit. The kernel does not round a power of two.
-        result.sysctls["nf_conntrack_buckets"] = str(1 << (int(size).bit_length() - 1))
+        # It is allocated at once, with 8 bytes for each bucket.
+        result.sysctls["nf_conntrack_buckets"] = str(1 << min(int(size).bit_length() - 1, 26))
 
 
 def resolve_files(files: Mapping[Scope, bytes], sdn: Mapping[str, Ranges] | None = None) -> dict[Scope, ResolvedFile]:

@@ -85,7 +85,7 @@ def disk_bytes(volume_specs: Sequence[VolumeSpec]) -> int:
 
 
 def _special_volume(disk: Disk) -> VolumeSpec | None:
-    """Plan a cloud-init drive, EFI disk or TPM state, which are raw and have a fixed size."""
+    """Plan a cloud-init drive, EFI disk or TPM state, which have a fixed size."""
     storage, _, name = disk.volume.partition(":")
     if name == "cloudinit":
         if not disk.key.startswith(("ide", "sata", "scsi")):
@@ -93,7 +93,9 @@ def _special_volume(disk: Disk) -> VolumeSpec | None:
                 f"{disk.key} cannot be a cloud-init drive", field=disk.key, remedy="use ide, sata or scsi"
             )
         drive = replace(disk, properties={**disk.properties, "media": "cdrom"})
-        return VolumeSpec(drive, storage, DRIVE_BYTES, "raw", label=name)
+        return VolumeSpec(
+            drive, storage, DRIVE_BYTES, "qcow2" if disk.properties.get("format") == "qcow2" else "raw", label=name
+        )
     if disk.key not in (domain_firmware.EFI_DISK, domain_firmware.TPM_STATE) or disk.new_volume is None:
         return None
     is_tpm = disk.key == domain_firmware.TPM_STATE
@@ -122,7 +124,10 @@ async def make_volumes(
             size_bytes = max(size_bytes, await image_size(storages, spec.import_from, attached))
         if spec.disk.key not in (domain_firmware.EFI_DISK, domain_firmware.TPM_STATE):
             size_bytes = -(-size_bytes // ALIGNMENT_BYTES) * ALIGNMENT_BYTES
-        name = storages.volume_name(spec.storage, vmid, spec.label, spec.format) if spec.label else ""
+        # A cloud-init drive that asks for qcow2 is raw on a storage that has no other format.
+        is_unsupported = spec.label and spec.format not in storages.formats(spec.storage, "images")
+        image_format = "raw" if is_unsupported else spec.format
+        name = storages.volume_name(spec.storage, vmid, spec.label, image_format) if spec.label else ""
         volid = Volid(f"{spec.storage}:{name}")
         if not name or not await storages.exists(volid):
             volid = await allocate(
@@ -131,7 +136,7 @@ async def make_volumes(
                 vmid,
                 storage=spec.storage,
                 size_bytes=size_bytes,
-                image_format=spec.format,
+                image_format=image_format,
                 kind=kind,
                 name=name or None,
             )

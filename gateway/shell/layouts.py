@@ -1,5 +1,6 @@
 """The fixed output layouts of verbs. Scripts parse these, so columns and wording follow Proxmox VE."""
 
+import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import Any
@@ -27,6 +28,8 @@ def _setting(key: str, value: object) -> str:
 
 def config(settings: Row) -> Lines:
     """List a guest's settings by name, then a container's raw LXC settings in their order."""
+    if "\0" in settings.get("env", ""):
+        settings = {**settings, "env": shlex.join(filter(None, settings["env"].split("\0")))}
     for key in sorted(settings.keys() - {"digest", "lxc"}):
         if "lxc" not in settings or not key.startswith("lxc."):
             yield _setting(key, settings[key])

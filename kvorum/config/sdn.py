@@ -121,7 +121,8 @@ def _normalised(key: str, value: str) -> str:
     if key in _RANGES:
         return str(parse_int(value, field=key, minimum=_RANGES[key][0], maximum=_RANGES[key][1]))
     if key in ("snat", "vlanaware", "isolate-ports"):
-        return "1" if parse_bool(value or "1", field=key) else ""
+        # Clients expect to read back a 0 that they have set.
+        return "1" if parse_bool(value or "1", field=key) else "0"
     if key in _PATTERNS and not re.fullmatch(_PATTERNS[key][0], value):
         raise InvalidInput(f"invalid {key} {value[:80]!r}", field=key, remedy=f"use {_PATTERNS[key][1]}")
     try:
@@ -212,7 +213,7 @@ def conflicts(objects: Objects) -> Iterator[tuple[str, str]]:
             tag = settings.get("tag", "")
             if bool(tag) == (zone["type"] == "simple"):
                 yield "tag", f"{name}: a vnet in a {zone['type']} zone {'has no' if tag else 'needs a'} tag"
-            elif zone["type"] == "vlan" and (int(tag) > VLAN_MAX or "vlanaware" in settings):
+            elif zone["type"] == "vlan" and (int(tag) > VLAN_MAX or settings.get("vlanaware") == "1"):
                 yield "tag", f"{name}: in a vlan zone, the tag is at most {VLAN_MAX} and vlanaware is not supported"
             elif tag and (owner := tags.setdefault((zone.get("bridge", ""), tag), text)) != text:
                 yield "tag", f"{name} and {owner} both use tag {tag}"
@@ -228,7 +229,7 @@ def _subnet_conflicts(
             yield key, f"{key} must be an IPv{network.version} address"
     if "gateway" in subnet and ip_address(subnet["gateway"]) not in network and not is_single_address(str(network)):
         yield "gateway", "the gateway is outside the subnet"
-    for key in sorted(subnet.keys() & {"snat", "dhcp-range", "dhcp-dns-server"}):
+    for key in (key for key in ("dhcp-dns-server", "dhcp-range", "snat") if subnet.get(key, "0") != "0"):
         if zone["type"] != "simple" or "gateway" not in subnet:
             yield key, f"{key} needs a subnet with a gateway in a simple zone"
         elif key != "snat" and not can_have_dhcp(str(network)):

@@ -11,8 +11,8 @@ Level = Literal["cluster", "node", "guest", "vnet"]
 
 # The limits of the node options that set the sysctl of the same name in net.netfilter.
 CONNTRACK_LIMITS = {
-    "nf_conntrack_max": (32_768, 1 << 26),
-    "nf_conntrack_tcp_timeout_established": (7875, 1 << 21),
+    "nf_conntrack_max": (32_768, 2**31 - 1),
+    "nf_conntrack_tcp_timeout_established": (7875, 2**31 - 1),
     "nf_conntrack_tcp_timeout_syn_recv": (30, 60),
 }
 # Implemented options and their defaults. An empty one leaves the kernel's setting alone.

@@ -78,7 +78,9 @@ def zone_port(bridge: str) -> str:
 def vnets(objects: Objects, node: str = "") -> dict[str, Vnet]:
     """Return the vnets of a node, or of all nodes, by bridge name."""
     found: dict[str, Vnet] = {}
-    for text, settings in sorted(objects.items()):
+    for text, given in sorted(objects.items()):
+        # From here on, a switch is on if it is present.
+        settings = {key: value for key, value in given.items() if value != "0"}
         name = Name.parse(text)
         zone = objects.get(name.zone)
         if name.kind == "vnet" and zone and (not node or node in split(zone.get("nodes", node))):

@@ -1,6 +1,7 @@
 """Routes for users, API tokens, groups, roles and ACLs under `/access`, and for `/pools`."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 from gateway.call import Call
@@ -9,6 +10,7 @@ from gateway.handlers.shared_parameters import STATES, TYPES, name_of
 from gateway.operation import Operation
 from gateway.rpc_operation import rpc_operation
 from gateway.schema import NULL, Schema, Value, flag, integer, many, record, text, words
+from kvorum.errors import NotFound
 from kvorum.v1 import access_pb2 as pb
 from kvorum.v1 import overview_pb2
 
@@ -16,6 +18,13 @@ Row = dict[str, Value]
 
 # Maps REST parameter names to proto field names.
 _USER_FIELDS = {"comment": "comment", "email": "email", "firstname": "first_name", "lastname": "last_name"}
+
+
+async def delete_user(call: Call) -> Value:
+    """Remove a user. As in Proxmox VE, that succeeds if the user does not exist."""
+    with suppress(NotFound):
+        await call.agent.ask(pb.DeleteUserRequest(user=call.text("userid")))
+    return None
 
 
 async def list_users(call: Call) -> Value:
@@ -158,7 +167,7 @@ async def change_acl(call: Call) -> Value:
 async def list_pools(call: Call) -> Value:
     """List pools. With `poolid`, return a one-item list with that pool and its members."""
     if call.has("poolid"):
-        return [{"poolid": call.text("poolid"), **await _pool(call)}]
+        return [await _pool(call)]
     answer = await call.agent.ask(pb.ListPoolsRequest())
     return [{"poolid": pool.pool, "comment": pool.comment} for pool in answer.pools]
 
@@ -205,7 +214,7 @@ async def _pool(call: Call) -> Row:
             members.append(
                 {"id": f"storage/{node}/{one.storage}", "type": "storage", "storage": one.storage, "node": node}
             )
-    return {"comment": pool.comment, "members": members}
+    return {"poolid": call.text("poolid"), "comment": pool.comment, "members": members}
 
 
 def _user_fields(call: Call) -> dict[str, Any]:
@@ -280,7 +289,7 @@ _USER: dict[str, Schema] = {
     **{name: text(optional=True) for name in ("comment", "email", "firstname", "lastname", "keys")},
 }
 _MEMBERS = many(record({"id": text(), "type": text(), "node": text()}, is_open=True))
-_POOL: dict[str, Schema] = {"comment": text(optional=True), "members": _MEMBERS}
+_POOL: dict[str, Schema] = {"poolid": text(), "comment": text(optional=True), "members": _MEMBERS}
 _POOL_CHANGE: dict[str, Schema] = {
     "comment": _TEXT,
     "vms": words("Guest IDs to add or remove", optional=True),
@@ -310,8 +319,8 @@ OPERATIONS = (
          parameters={**_ONE_USER, **_USER_PARAMETERS,
          "append": flag("Add to the user's groups instead of replacing them", optional=True),
                      "keys": _TEXT}),
-    rpc_operation("DELETE", "/access/users/{userid}", "AccessService/DeleteUser", "Remove a user",
-         fields={"userid": "user"}, parameters=_ONE_USER),
+    Operation(method="DELETE", path="/access/users/{userid}", summary="Remove a user", handler=delete_user,
+              rpc="AccessService/DeleteUser", parameters=_ONE_USER),
     rpc_operation("PUT", "/access/password", "AccessService/SetPassword", "Set a user's password",
          fields={"userid": "user"},
          parameters={**_ONE_USER, "password": text(max_length=256), "confirmation-password": _TEXT}),

@@ -3,6 +3,7 @@
 import re
 import shlex
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
@@ -79,9 +80,26 @@ def _as_stored(key: str, value: str) -> str:
     if key == "env" and "\0" in value:
         # Proxmox VE separates the variables with NUL, which a config file cannot hold.
         return shlex.join(filter(None, value.split("\0")))
+    if key == "env" and "=" in value and not all("=" in word for word in _variables(value) or [""]):
+        # It is no list of variables, so it is one whose value has a space or a quote.
+        return shlex.quote(value)
     if VM_DISK_KEY.fullmatch(key):
         return _OLD_BURST_LENGTH.sub(r"\1_max_length=", re.sub("(^|,)volume=", r"\1file=", value))
     return value
+
+
+def _variables(env: str) -> list[str]:
+    with suppress(ValueError):
+        return shlex.split(env)
+    return []
+
+
+def with_separated_env(config: Mapping[str, str]) -> Mapping[str, str]:
+    """Return a container's settings with its variables separated by NUL, as Proxmox VE's clients read them."""
+    variables = _variables(config.get("env", ""))
+    # A final NUL keeps a single variable from being split when it is sent back.
+    end = "\0" if len(variables) == 1 and shlex.quote(variables[0]) != variables[0] else ""
+    return {**config, "env": "\0".join(variables) + end} if variables else config
 
 
 def config_response(config: Mapping[str, str], kind: str) -> dict[str, Value]:

@@ -17,6 +17,7 @@ from gateway.handlers.guests.guest_options import (
     config_response,
     request_settings,
     typed_value,
+    with_separated_env,
 )
 from gateway.handlers.shared_parameters import (
     DIGEST,
@@ -68,7 +69,7 @@ async def show_config(call: Call, kind: str) -> Value:
     guest = await find(call, kind, view=pb.GUEST_VIEW_BASIC)
     config = current_settings(guest) if call.flag("current") else guest.config
     raw = {"lxc": [line.split(": ", 1) for line in guest.lxc_settings]} if guest.lxc_settings else {}
-    return {**config_response(config, kind), **raw, "digest": digest_of(guest.version)}
+    return {**config_response(with_separated_env(config), kind), **raw, "digest": digest_of(guest.version)}
 
 
 async def show_pending(call: Call, kind: str) -> Value:

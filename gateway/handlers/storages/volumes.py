@@ -1,5 +1,6 @@
 """`/nodes/{node}/storage/{storage}`: volumes, uploads and downloads."""
 
+import re
 from collections.abc import AsyncIterator
 from contextlib import aclosing, suppress
 
@@ -66,11 +67,24 @@ async def change(call: Call) -> Value:
     return None
 
 
+_PLAIN_FILE = re.compile(r"[^:]+:(iso|vztmpl|snippets|import)/")
+
+
 async def delete(call: Call) -> Value:
     """Delete a volume and return the UPID, or None if the task succeeds within `delay`, as clients expect."""
     request = pb.DeleteVolumeRequest(node=_node(call), volid=_volid(call))
-    answer = await call.agent.ask(request)
+    try:
+        answer = await call.agent.ask(request)
+    except NotFound as error:
+        # As in Proxmox VE, deleting a file that is already gone succeeds. A wrong storage or disk remains an error.
+        if _PLAIN_FILE.match(request.volid) and error.message.startswith(f"volume {request.volid} does not exist"):
+            return None
+        raise
     if not call.has("delay"):
+        if _PLAIN_FILE.match(request.volid):
+            # The bpg provider downloads the replacement without waiting for the task.
+            with suppress(Timeout):
+                await call.agent.ask(task_pb2.WaitTaskRequest(upid=answer.task, timeout_seconds=5))
         return answer.task
     delay_s = call.integer("delay")
     waiting = task_pb2.WaitTaskRequest(upid=answer.task, timeout_seconds=delay_s)
@@ -162,7 +176,8 @@ def _volid(call: Call, name: str = "volume") -> str:
 
 
 def _row(volume: pb.Volume) -> dict[str, Value]:
-    row: dict[str, Value] = {"format": volume.format, "size": volume.size_bytes, "used": volume.used_bytes}
+    image_format = volume.format or ("snippet" if ":snippets/" in volume.volid else "")
+    row: dict[str, Value] = {"format": image_format, "size": volume.size_bytes, "used": volume.used_bytes}
     if volume.change_time.seconds:
         row["ctime"] = volume.change_time.seconds
     if volume.vmid:

@@ -162,8 +162,8 @@ _FILES = (
     _FORMAT, _PREALLOCATION, _MMP, _CHAINS,
     _flag("create-base-path", "Create the path", "Create the directory if it is missing.", "1"),
     _flag("mkdir", "mkdir", "Older name of create-base-path, which overrides it.", "1"),
-    Option("create-subdirs", "boolean", "Create the content directories.", default="1", support=IGNORED,
-           reason="each is created when it is first needed"),
+    Option("create-subdirs", "boolean", "With either value, a content directory is created when it is first needed.",
+           default="1"),
     Option("content-dirs", "string", "Other names for the content directories.", support=IGNORED,
            reason="rename the directories"),
 )

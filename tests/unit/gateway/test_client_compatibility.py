@@ -8,10 +8,12 @@ from agent.hypervisors.kvm.errors import translate
 from gateway.client_errors import WORDINGS
 from gateway.envelope import ResponseFormat, success
 from gateway.errors import from_error
+from gateway.parameters import decode_body
 from gateway.routes import OPERATIONS
+from gateway.terminal_frames import FrameParser
 from gateway.unsupported_parameters import UNSUPPORTED
 from kvorum.errors import AlreadyExists, InvalidInput, NotFound, Refused
-from kvorum.v1 import backup_pb2, cluster_pb2, device_pb2, metrics_pb2, task_pb2, volume_pb2
+from kvorum.v1 import access_pb2, backup_pb2, cluster_pb2, device_pb2, guest_pb2, metrics_pb2, task_pb2, volume_pb2
 
 from support.gateway_agent import BY_TOKEN, UPID, FakeAgent, front
 from support.gateway_rights import gate, prepare, principal
@@ -56,6 +58,47 @@ async def test_a_directory_mapping_without_a_description_has_none(client, agent)
     agent.replies["ListMappings"] = device_pb2.ListMappingsResponse(mappings=[{"id": "media"}])
     _, _, body = await client.ask("GET", "/cluster/mapping/dir/media", headers=BY_TOKEN)
     assert body["data"]["id"] == "media" and "description" not in body["data"]
+
+
+@pytest.mark.parametrize("sent", ["A=1\0B=x y", "A=1", "A=x y", "A=it's", "A=x B=y\0"])
+async def test_a_containers_variables_are_read_back_as_they_were_sent(client, agent, sent):
+    await client.ask("POST", "/nodes/n1/lxc", data={"vmid": "123", "env": sent}, headers=BY_TOKEN)
+    config = agent.requests("CreateGuest")[0].config
+    agent.replies["GetGuest"] = guest_pb2.GetGuestResponse(guest={"vmid": 123, "config": config})
+    _, _, body = await client.ask("GET", "/nodes/n1/lxc/123/config", headers=BY_TOKEN)
+    assert body["data"]["env"].rstrip("\0") == sent.rstrip("\0")
+
+
+@pytest.mark.parametrize(("name", "status"), [("snippets/a.yaml", 200), ("100/vm-100-disk-0.raw", 500)])
+async def test_deleting_a_missing_file_succeeds_but_not_a_missing_disk(client, agent, name, status):
+    agent.replies["DeleteVolume"] = NotFound(f"volume local:{name} does not exist")
+    assert (await client.ask("DELETE", f"/nodes/n1/storage/local/content/{name}", headers=BY_TOKEN))[0] == status
+
+
+async def test_a_file_is_gone_when_its_deletion_returns(client, agent):
+    await client.ask("DELETE", "/nodes/n1/storage/local/content/iso/a.iso", headers=BY_TOKEN)
+    assert agent.requests("WaitTask")
+
+
+async def test_deleting_a_missing_user_succeeds(client, agent):
+    agent.replies["DeleteUser"] = NotFound("no such user ('gone@pve')")
+    assert (await client.ask("DELETE", "/access/users/gone@pve", headers=BY_TOKEN))[0] == 200
+
+
+async def test_a_pool_names_itself(client, agent):
+    agent.replies["ListPools"] = access_pb2.ListPoolsResponse(pools=[{"pool": "shop"}])
+    assert (await client.ask("GET", "/pools/shop", headers=BY_TOKEN))[2]["data"]["poolid"] == "shop"
+
+
+async def test_a_snippet_has_a_format(client, agent):
+    agent.replies["ListVolumes"] = volume_pb2.ListVolumesResponse(volumes=[{"volid": "local:snippets/a.yaml"}])
+    _, _, body = await client.ask("GET", "/nodes/n1/storage/local/content", headers=BY_TOKEN)
+    assert body["data"][0]["format"] == "snippet"
+
+
+def test_go_proxmox_may_send_no_parameters_and_no_terminal_size():
+    assert decode_body("application/json", b"null") == []
+    assert FrameParser().feed(b"1:-1:-1:0:2:ls") == [b"ls"]
 
 
 async def test_a_form_needs_no_content_type(client, agent):

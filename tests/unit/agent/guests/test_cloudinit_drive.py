@@ -4,6 +4,7 @@ import pytest
 
 from agent.guests.cloudinit_drive import create_missing
 from agent.guests.inventory import GuestFile, GuestKind
+from agent.guests.volume_allocation import plan_volumes
 from agent.storage import Storages
 
 
@@ -15,3 +16,9 @@ async def test_a_missing_drive_is_created_on_a_directory_storage(tmp_path, image
     assert await create_missing(storages, file)
     assert await storages.exists(drive)
     assert not await create_missing(storages, file)
+
+
+@pytest.mark.parametrize(("option", "image_format"), [("", "raw"), (",format=qcow2", "qcow2")])
+def test_a_new_drive_has_the_requested_format(option, image_format):
+    (spec,) = plan_volumes({"ide2": f"local:cloudinit{option}"}, GuestKind.vm)
+    assert spec.format == image_format

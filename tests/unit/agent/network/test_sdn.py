@@ -117,3 +117,10 @@ def test_dhcp_settings_without_a_server_are_accepted_and_reported():
     assert not list(sdn.conflicts(objects))
     assert "no DHCP server uses dhcp-dns-server" in plan.unserved(objects)[0]
     assert not plan.unserved(objects | {"nat": {"type": "simple", "dhcp": "dnsmasq"}})
+
+
+def test_a_switch_that_is_off_is_kept_and_has_no_effect():
+    vnet = sdn.checked("vnet", {"type": "vnet", "zone": "lan", "tag": "5", "vlanaware": "off"})
+    objects = {"lan": {"type": "vlan", "bridge": "vmbr0"}, "lan/web": vnet}
+    assert vnet["vlanaware"] == "0" and not list(sdn.conflicts(objects))
+    assert "vlanaware" not in plan.vnets(objects)["web"].settings

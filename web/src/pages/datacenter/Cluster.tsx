@@ -128,7 +128,7 @@ export default function Cluster() {
       <Card title={t`About`}>
         <Facts
           items={{
-            [t`Version`]: version,
+            [t`Version`]: version?.split("/").pop(),
             "REST API": <a href="/openapi.json">{t`OpenAPI document`}</a>,
             [t`Web UI`]: <a href="/licenses.txt">{t`Third-party licences`}</a>,
           }}

@@ -43,7 +43,15 @@ const DEFAULT_KEYS: Record<string, string> = {
 export const stem = (key: string) => key.replace(/\d+$/, "");
 export const optionOf = (field: Field) => field.name.split(".")[0];
 export const configPath = (guest: Guest) => `${guestPath(guest)}/config`;
-export const loadConfig = (guest: Guest) => get<Config>(configPath(guest));
+
+/** Load the config for editing. A container's variables arrive separated by NUL, and become quoted words. */
+export async function loadConfig(guest: Guest): Promise<Config> {
+  const config = await get<Config>(configPath(guest));
+  if (!String(config.env).includes("\0")) return config;
+  const quoted = (word: string) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", `'"'"'`)}'`);
+  return { ...config, env: String(config.env).split("\0").filter(Boolean).map(quoted).join(" ") };
+}
+
 export const isDisk = (key: string, value: unknown) =>
   VOLUME_KEY.test(key) && !/media=cdrom|cloudinit(,|$)/.test(String(value));
 

@@ -40,7 +40,7 @@ export default function Summary({ node }: { node: string }) {
           <Card title={t`System`}>
             <Facts
               items={{
-                [t`Version`]: status.pveversion,
+                [t`Version`]: status.pveversion.split("/").pop(),
                 [t`Processor`]: `${status.cpuinfo.model ?? t`Unknown model`} (${plural(status.cpuinfo.sockets, msgid`# socket`, `# sockets`)}, ${plural(status.cpuinfo.cores, msgid`# core`, `# cores`)})`,
                 [t`Kernel`]: status["current-kernel"]?.release ?? status.kversion,
                 [t`Boot mode`]: bootMode(status["boot-info"]),
