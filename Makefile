@@ -14,7 +14,7 @@ STAMP := $(VENV)/.stamps
 TIERS ?= $(wildcard ../shared/pve-api/tiers.json)
 SCHEMA ?= $(firstword $(wildcard ../shared/pve-api/pve-api-*.json))
 
-.PHONY: soak soak-sim-ha upgrade scenarios help demo test test-store test-ha test-api fuzz-api check dev proto bench bench-ha bench-store bench-api sim sim-ha fault fault-ha clean system
+.PHONY: soak soak-sim-ha upgrade scenarios help demo test test-store test-ha test-api test-terraform fuzz-api check dev proto bench bench-ha bench-store bench-api sim sim-ha fault fault-ha clean system
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*## /\t/' | expand -t 17
@@ -95,6 +95,9 @@ test-api: $(STAMP)/dev .tools/clients/made ## run Proxmox VE clients against a l
 	@tools/system-setup test-api
 	PYTHONPATH=tests $(BIN)/python -m api.clients_run --programs .tools/clients $(if $(TIERS),--tiers $(TIERS)) $(if $(SCHEMA),--schema $(SCHEMA)) \
 	    $(if $(ONLY),--only $(ONLY))
+
+test-terraform: $(STAMP)/dev ## run OpenTofu and Packer in a lab; TOFU, BPG_PROVIDER, TELMATE_PROVIDER, PACKER and PACKER_PLUGIN name the programs
+	KVORUM_TERRAFORM_TESTS=1 $(BIN)/python -m pytest tests/terraform $(ARGS)
 
 fuzz-api: $(STAMP)/dev .tools/fuzz/made ## fuzz the REST API of a lab: make fuzz-api MINUTES=5 SEED=7
 	PYTHONPATH=tests $(BIN)/python -m api.fuzz_run --programs .tools/fuzz --minutes $(or $(MINUTES),5) $(if $(SEED),--seed $(SEED))

@@ -1,23 +1,13 @@
 """The requests of the bpg Terraform provider's resources: create, read, update, read and destroy."""
 
-from urllib.parse import quote
-
 from api.typed_client import TypedClient, fields, properties
-from cluster.guest_lab import SHARED_TEMPLATE, until
+from cluster.guest_lab import until
 
 NODE, LOCAL = "/nodes/n1", "/nodes/n1/storage/local"
-KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f me@example.org"
-MAC = "BC:24:11:00:04:00"
 VM = fields(
     "name description tags boot agent cpu bios keyboard ostype scsihw scsi0 ide2 net0 ciuser cipassword sshkeys ipconfig0",
     "cores sockets cpuunits vcpus shares acpi numa onboot protection tablet template",
     "migrate_downtime",
-)
-VM_STATUS = fields("name status qmpstatus lock tags", "vmid cpus maxmem maxdisk pid uptime")
-CONTAINER = fields(
-    "arch cmode description digest hostname nameserver ostype tags features rootfs mp0 net0",
-    "cores cpuunits memory swap tty console onboot protection template unprivileged",
-    array="lxc",
 )
 FILE = fields("volid content format parent", "size used vmid")
 USER = fields("comment email firstname lastname keys", "enable expire", array="groups")
@@ -36,95 +26,6 @@ SDN = fields(
 
 class Bpg(TypedClient):
     client = "Terraform, bpg (replayed)"
-
-    def it_manages_a_vm(self):
-        vm = f"{NODE}/qemu/400"
-        same = {"acpi": 1, "bios": "seabios", "cores": 1, "sockets": 1, "keyboard": "en-us", "numa": 0, "onboot": 1}
-        same |= {
-            "ostype": "other",
-            "protection": 0,
-            "scsihw": "virtio-scsi-pci",
-            "tablet": 1,
-            "template": 0,
-            "memory": "32",
-        }
-        same |= {"agent": "enabled=0,fstrim_cloned_disks=0,type=virtio", "cpu": "cputype=qemu64", "balloon": 0}
-        same |= {"boot": "order=scsi0;net0", "name": "bpg", "description": "Managed\nby Terraform", "tags": "a;b"}
-        same |= {"ciuser": "me", "sshkeys": quote(KEY, safe=""), "ipconfig0": "gw=192.0.2.1,ip=192.0.2.40/24"}
-        disk = {
-            "aio": "io_uring",
-            "backup": "1",
-            "cache": "none",
-            "discard": "ignore",
-            "iothread": "1",
-            "replicate": "1",
-        }
-        options = ",".join(f"{name}={value}" for name, value in disk.items())
-        devices = {"scsi0": f"file=local:1,format=raw,{options}", "ide2": "file=local:cloudinit,media=cdrom"}
-        devices |= {"net0": f"model=virtio,bridge=vmbr0,firewall=0,macaddr={MAC}", "cipassword": "secret"}
-        self.task("POST", f"{NODE}/qemu", {"vmid": 400, **same, **devices})
-        nic = f"virtio={MAC},bridge=vmbr0,firewall=0"
-        config = self.expect(f"{vm}/config", VM, same | {"net0": nic, "cipassword": "**********"})
-        assert properties(config["scsi0"]) == {"": "local:400/vm-400-disk-0.raw", **disk, "size": "1G"}
-        self.task("POST", f"{vm}/status/start", {"timeout": 1800})
-        assert self.get(f"{vm}/status/current", VM_STATUS)["status"] == "running"
-
-        self.call(
-            "PUT", f"{vm}/config", {"tags": "", "cores": 2, "scsi0": f"file=local:400/vm-400-disk-0.raw,{options}"}
-        )
-        self.task("PUT", f"{vm}/resize", {"disk": "scsi0", "size": "2G"})
-        self.call("PUT", f"{vm}/cloudinit")
-        config = self.expect(f"{vm}/config", VM, same | {"tags": None, "cores": 2})
-        assert properties(config["scsi0"])["size"] == "2G"
-        moved = self.failure("POST", f"{vm}/move_disk", {"disk": "scsi0", "storage": "local", "delete": 1})
-        assert "you can't move to the same storage with same format" in moved.status
-        self.task("POST", f"{vm}/status/stop")
-        self.destroy(vm)
-
-    def it_manages_a_container(self):
-        container = f"{NODE}/lxc/401"
-        same = {
-            "console": 1,
-            "cmode": "tty",
-            "arch": "amd64",
-            "cores": 1,
-            "memory": 64,
-            "swap": 0,
-            "tty": 2,
-            "onboot": 1,
-        }
-        same |= {
-            "protection": 0,
-            "template": 0,
-            "unprivileged": 1,
-            "ostype": "unmanaged",
-            "hostname": "bpg",
-            "tags": "a",
-        }
-        same |= {"features": "fuse=0,keyctl=0,nesting=1,mknod=0", "description": "Managed\n", "cpulimit": "0"}
-        nic = {"name": "eth0", "bridge": "vmbr0", "firewall": "0", "host-managed": "0", "ip": "192.0.2.41/24"}
-        first = {
-            "vmid": 401,
-            "ostemplate": SHARED_TEMPLATE,
-            "storage": "local",
-            "start": 1,
-            "rootfs": "volume=local:0.05",
-        }
-        first |= {"net0": ",".join(f"{name}={value}" for name, value in nic.items())}
-        self.task("POST", f"{NODE}/lxc", same | first | {"mp0": "backup=0,mp=/data,volume=local:0.02"})
-        config = self.expect(f"{container}/config", CONTAINER, same)
-        assert properties(config["net0"]).items() > nic.items()
-        assert properties(config["mp0"]).keys() == {"", "backup", "mp", "size"}
-        status = fields("name status lock tags", "maxmem maxswap uptime", "cpus")
-        assert self.get(f"{container}/status/current", status)["status"] == "running"
-
-        self.call(
-            "PUT", f"{container}/config", {"memory": 96, "tags": "", "description": "Changed", "net0": config["net0"]}
-        )
-        changed = {"memory": 96, "tags": None, "description": "Changed\n", "net0": config["net0"]}
-        self.expect(f"{container}/config", CONTAINER, same | changed)
-        self.task("POST", f"{container}/status/shutdown", {"forceStop": 1, "timeout": 5})
-        self.destroy(container)
 
     def it_replaces_an_uploaded_file(self):
         for data in (b"first", b"the second"):

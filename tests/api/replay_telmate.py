@@ -1,20 +1,12 @@
 """The requests of Telmate's Terraform provider. Its library panics on an unexpected type, and matches whole messages."""
 
 from api.typed_client import TypedClient, fields, properties
-from cluster.guest_lab import SHARED_TEMPLATE, micro, until
+from cluster.guest_lab import micro
 
 NODE = "/nodes/n1"
 VM = fields(
     "name description tags boot agent cpu bios hotplug machine ostype scsihw smbios1 vga scsi0 ide2 net0 serial0 startup",
     number="cores sockets cpuunits vcpus numa kvm onboot protection tablet ciupgrade",
-)
-CONTAINER = fields(
-    "arch cmode cpulimit description digest features hostname lock nameserver ostype rootfs net0 startup tags",
-    number="console cores cpuunits memory onboot protection swap template tty unprivileged",
-)
-RESOURCE = fields(
-    "type node name status pool tags hastate",
-    number="vmid maxcpu cpu disk maxdisk diskread diskwrite mem maxmem netin netout template uptime",
 )
 
 
@@ -60,41 +52,6 @@ class Telmate(TypedClient):
         self.stop_and_destroy(vm)
         self.destroy(f"{NODE}/qemu/410")
         self.destroy(f"{NODE}/storage/local/content/local:iso/telmate.iso")
-
-    def it_manages_a_container_in_a_pool(self):
-        container = f"{NODE}/lxc/412"
-        self.call("POST", "/pools", {"poolid": "telmate", "comment": ""})
-        same = {
-            "arch": "amd64",
-            "cmode": "tty",
-            "console": 1,
-            "cpulimit": "0",
-            "cpuunits": 1024,
-            "memory": 64,
-            "onboot": 0,
-        }
-        same |= {"protection": 0, "swap": 0, "tty": 2, "hostname": "telmate", "ostype": "busybox"}
-        blank = {"features": "", "tags": ""}
-        first = {"vmid": 412, "ostemplate": SHARED_TEMPLATE, "storage": "local", "pool": "telmate", "start": 1}
-        first |= {"unprivileged": 1, "rootfs": "local:0.05", "net0": "ip=192.0.2.42/24,name=eth0,bridge=vmbr0"}
-        self.task("POST", f"{NODE}/lxc", same | blank | first)
-        config = self.expect(f"{container}/config", CONTAINER, same | dict.fromkeys(blank))
-        self.call("PUT", f"{container}/config", same | blank | {"memory": 96, "rootfs": config["rootfs"]})
-        self.expect(f"{container}/config", CONTAINER, same | {"memory": 96, "rootfs": config["rootfs"]})
-
-        def is_listed():
-            rows = self.get("/cluster/resources", RESOURCE, {"type": "vm"})
-            return any((row["vmid"], row.get("pool")) == (412, "telmate") for row in rows)
-
-        until(is_listed, "the container in its pool")
-        assert self.failure("DELETE", "/pools/telmate").message.startswith(
-            "delete pool failed: pool 'telmate' is not empty"
-        )
-        self.stop_and_destroy(container)
-        self.destroy("/pools/telmate", "pool 'telmate' does not exist")
-        assert self.failure("DELETE", "/pools/telmate").message.startswith(
-            "delete pool failed: pool 'telmate' does not exist"
-        )
 
     def it_recognises_missing_objects(self):
         self.call("POST", "/access/users", {"userid": "telmate@pve"})
