@@ -176,7 +176,7 @@ def test_maintenance_and_reboots_set_noout(lab):
     with client_of(n1) as client:
         client.tasks.wait(client.guests.create(100, GUEST_KIND_VM, micro("ceph"), node="n1", start=True))
     kvorum(n1, "ha add vm:100")
-    eventually(lambda: not kvorum(n1, "ha maintenance enable n2", is_checked=False).returncode, "maintenance")
+    eventually(lambda: not kvorum(n1, "ha maintenance enable n2 --yes", is_checked=False).returncode, "maintenance")
     eventually(lambda: flags() == {"n2": ["noout"]}, "noout")
     kvorum(n1, "ha maintenance disable n2")
     eventually(lambda: flags() == {}, "the end of noout")
@@ -243,11 +243,14 @@ def test_ha_restarts_a_vm_and_waits_for_ceph_after_a_power_loss(lab):
         equip(node)
     n2.wait_ready(["agent", "ha"])
     with client_of(n2) as client:
-        # Longer than two starts may take, after which HA would move the guest or give up.
-        eventually(lambda: "Ceph is not responding" in str(client.tasks.list()), "a start that waits")
+        (waiting,) = eventually(
+            lambda: [one for one in client.tasks.list() if one.phase.startswith("Ceph") and not one.exit_status],
+            "a start that waits",
+        )
         place = client.guests.get(100).node
-        time.sleep(260)
-        (waiting,) = (one for one in client.tasks.list() if one.phase.startswith("Ceph") and not one.exit_status)
+        # Longer than a start may take.
+        time.sleep(125)
+        assert not client.tasks.get(waiting.upid).exit_status
         assert any(key.startswith("ceph-down") for key in problems(n2))
         for node in lab.nodes:
             boot(node)
