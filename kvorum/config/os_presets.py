@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from kvorum.config._nic_models import NIC_MODELS
 from kvorum.config.properties import parse_properties, render_properties
 from kvorum.errors import InvalidInput
 
@@ -45,9 +46,6 @@ def apply_preset(preset: OsPreset, settings: Mapping[str, str]) -> dict[str, str
 
     An empty value omits a setting. Raises InvalidInput if UEFI or the TPM needs a volume and no disk names a storage.
     """
-    # Imported here, because every `kvorum vm` command loads the names of the presets.
-    from kvorum.config.options.vm import NIC_MODELS
-
     keys = ("ostype", "scsihw", "cpu", "cores", "memory", "machine", "bios", "agent")
     merged = {key: str(getattr(preset, key)) for key in keys} | dict(settings)
     for key, value in settings.items():
@@ -73,6 +71,7 @@ def _add_volume(settings: dict[str, str], key: str, defaults: Mapping[str, str])
 
 def _storage(settings: Mapping[str, str], wanted: str) -> str:
     """Return the storage of the first disk that is not a CD drive."""
+    # Imported here, because every `kvorum vm` command loads the names of the presets.
     from kvorum.config.guest import VM_DISK_KEY
 
     for key in filter(VM_DISK_KEY.fullmatch, settings):

@@ -10,6 +10,7 @@ from kvorum.cli.guests.common import guest_row
 from kvorum.cli.guests.config_verbs import guest_argument
 from kvorum.cli.output import short
 from kvorum.cli.session import Session
+from kvorum.config.sizes import GIB, parse_size
 from kvorum.errors import Timeout
 
 
@@ -67,7 +68,6 @@ def list_guests(ctx: click.Context, full: bool) -> None:
 
 def _boot_disk_gib(config: Mapping[str, str]) -> float:
     from kvorum.config.guest import DRIVE_KEY
-    from kvorum.config.sizes import GIB, parse_size
 
     candidates = " ".join((config.get("boot", ""), config.get("bootdisk", ""), *sorted(config)))
     for key in map("".join, DRIVE_KEY.findall(candidates)):

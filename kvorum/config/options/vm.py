@@ -3,16 +3,13 @@
 from dataclasses import replace
 
 from kvorum.config import cloudinit, mappings
+from kvorum.config._nic_models import NIC_MODELS
 from kvorum.config.guest import DRIVE_BUSES
 
 from . import formats
 from .common import COMMON, DNS_HINT, DNS_NAME, MAC, MAC_HINT, MAX_MEMORY_MIB, MIB_HINT, NIC, VOLUME
 from .model import CLOUDINIT, CPU, DISK, GENERAL, HARDWARE, IGNORED, MEMORY, NETWORK, REFUSED, Option
 
-NIC_MODELS = (
-    *("virtio", "e1000", "e1000e", "rtl8139", "vmxnet3", "ne2k_pci", "pcnet", "i82551", "i82557b", "i82559er"),
-    *("e1000-82540em", "e1000-82544gc", "e1000-82545em"),
-)
 _DIRECTIONS = {"": "Total", "_rd": "Read", "_wr": "Write"}
 
 # fmt: off
