@@ -2,15 +2,13 @@
 
 import json
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kvorum._internal.calls import rpc_of
+from kvorum.client.connection import Connection
 from kvorum.ids import node_resource
 from kvorum.v1 import ceph_pb2 as pb
 from kvorum.v1.ceph_pb2_grpc import CephServiceStub
-
-if TYPE_CHECKING:
-    from kvorum.client.connection import Connection
 
 # Longer than the agent waits for monitors that do not respond.
 _TIMEOUT_S = 60.0
@@ -19,7 +17,7 @@ _TIMEOUT_S = 60.0
 class CephApi:
     """The Ceph cluster on the nodes."""
 
-    def __init__(self, connection: "Connection") -> None:
+    def __init__(self, connection: Connection) -> None:
         self._call = connection.call
         self._timeout_s = max(connection.timeout_s, _TIMEOUT_S)
         self._stub = CephServiceStub(connection.channel)
