@@ -96,7 +96,9 @@ def add_idle_guests(lab, count):
 @pytest.fixture(scope="module")
 def broken_cluster(example_guests, api, lab):
     """A node is off, a storage is missing, and a backup job has failed."""
-    api.storage.post(storage="zfs-nvme-mirror-frankfurt", type="zfspool", pool="missing/guests")
+    # Only a storage that is switched off is saved without a test.
+    api.storage.post(storage="zfs-nvme-mirror-frankfurt", type="zfspool", pool="missing/guests", nodes="n3", disable=1)
+    api.storage("zfs-nvme-mirror-frankfurt").put(disable=0)
     api.cluster.backup.post(id="off-site-every-night", schedule="yearly", storage="local", vmid="204,205")
     lab.node("n3").kill()
     until(lambda: "offline" in {node["status"] for node in api.nodes.get()}, "the loss of n3")

@@ -98,6 +98,10 @@ class Tour:
             return
         button.evaluate("one => one.click()")
         self.ui.wait_until_idle()
+        while (failure := self.page.locator(".toast.error").first).count():
+            if self.state == "healthy" or "internal error" in failure.inner_text():
+                self.problems.append(f"{link}: {failure.inner_text()}")
+            failure.get_by_role("button", name="Dismiss").dispatch_event("click")
         if self.ui.dialog.count():
             self._check_dialog(f"{link} {self.ui.dialog.get_attribute('aria-label')}")
         while self.ui.dialog.count():
