@@ -12,7 +12,7 @@ from agent.notifications.transports import Sender, send
 from agent.store.edit import load
 from agent.tasks import UndoStep
 from clusterfs import cluster_time
-from kvorum.config.backup import split_list
+from kvorum.config.properties import split_list
 from kvorum.errors import KvorumError
 from kvorum.ids import Vmid, Volid
 

@@ -61,7 +61,7 @@ def find_disk(file: GuestFile, key: str, *, expected_version: int = 0, for_resiz
             f"{key}: {disk.volid} is not owned by this guest",
             remedy="choose a disk that the guest owns; other guests may be using this one",
         )
-    pending = file.config.section(PENDING) or {}
+    pending: Mapping[str, str] = file.config.section(PENDING) or {}
     if any(disk.volid in value for name, value in pending.items() if not (for_resize and name == key)):
         raise Refused(f"{key} has a pending change", remedy="apply or revert it first")
     if "vmstate" in file.config:

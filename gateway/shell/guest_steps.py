@@ -18,9 +18,10 @@ from gateway.shell.verb import Parameters, Verb
 from kvorum.backup_names import parse_backup_name
 from kvorum.cli.guests.common import print_notices
 from kvorum.cli.guests.monitor import read_commands
-from kvorum.config.backup import BACKUP_OPTIONS, split_list
+from kvorum.config.backup import BACKUP_OPTIONS
 from kvorum.config.guest import CONTAINER_VOLUME_KEY, UNUSED_KEY, VM_DISK_KEY
 from kvorum.config.options.storage import DIRECTORIES, STORAGE_SCHEMAS, Content
+from kvorum.config.properties import split_list
 from kvorum.config.sizes import parse_size, render_size
 from kvorum.errors import AlreadyExists, InvalidInput, NotFound, Refused, TaskFailed
 from kvorum.node import AGENT_SOCKET

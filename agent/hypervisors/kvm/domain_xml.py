@@ -325,7 +325,8 @@ def _balloon(config: GuestConfig) -> Element:
         return element("memballoon", {"model": "none"})
     reporting = {"freePageReporting": "on"} if pci_layout.is_fixed(config) else {}
     balloon = element("memballoon", {"model": "virtio", **reporting}, *pci_layout.address(config, "balloon0"))
-    balloon.append(element("stats", {"period": str(domain_memory.BALLOON_STATS_S)}))
+    if hardware_version.is_current(config) or domain_memory.balloon_minimum_mib(config):
+        balloon.append(element("stats", {"period": str(domain_memory.BALLOON_STATS_S)}))
     return balloon
 
 

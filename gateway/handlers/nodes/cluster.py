@@ -10,8 +10,10 @@ from gateway.handlers.nodes.version import version
 from gateway.handlers.shared_parameters import NODE, NODE_PATH, name_of
 from gateway.operation import Operation
 from gateway.schema import Value, integer, many, record, text
-from kvorum.errors import AlreadyExists, NotFound
+from kvorum.errors import AlreadyExists, KvorumError, NotFound
+from kvorum.ids import node_resource
 from kvorum.v1 import cluster_pb2, guest_pb2, status_pb2
+from kvorum.v1.overview_pb2 import ListResourcesRequest
 
 
 async def next_id(call: Call) -> Value:
@@ -83,13 +85,16 @@ async def join_info(call: Call) -> Value:
 
 async def _require_online(call: Call) -> None:
     """Raise ApiError unless the node in the path is an online member. Monitors use any route of a node as a probe."""
-    status = await call.agent.ask(cluster_pb2.GetClusterStatusRequest())
-    states = {name_of(node.name): node.state for node in status.nodes}
     name = call.text("node")
-    # A host that is in no cluster yet has no members.
-    if states and name not in states:
+    try:
+        found = await call.agent.ask(ListResourcesRequest(node=node_resource(name)))
+    except KvorumError:
+        # A host that is in no cluster yet has no members.
+        return
+    states = {name_of(one.node.name): one.node.state for one in found.nodes}
+    if name not in states:
         raise ApiError(500, f"no such cluster node '{name}': it does not exist")
-    if states and states[name] != cluster_pb2.NODE_STATE_ONLINE:
+    if states[name] != cluster_pb2.NODE_STATE_ONLINE:
         raise ApiError(595, f"node {name} is offline")
 
 

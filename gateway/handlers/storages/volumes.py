@@ -10,7 +10,7 @@ from gateway.errors import ApiError, invalid_parameters
 from gateway.handlers.shared_parameters import NODE_PATH, OPTIONAL_TASK, STORAGE, TASK, VMID
 from gateway.operation import HandlingNode, Operation
 from gateway.schema import NULL, Schema, Value, flag, integer, many, record, text
-from kvorum.errors import NotFound, PermissionDenied, Timeout
+from kvorum.errors import KvorumError, NotFound, PermissionDenied, Timeout
 from kvorum.ids import node_resource
 from kvorum.v1 import task_pb2
 from kvorum.v1 import volume_pb2 as pb
@@ -83,7 +83,7 @@ async def delete(call: Call) -> Value:
     if not call.has("delay"):
         if _PLAIN_FILE.match(request.volid):
             # The bpg provider downloads the replacement without waiting for the task.
-            with suppress(Timeout):
+            with suppress(KvorumError):
                 await call.agent.ask(task_pb2.WaitTaskRequest(upid=answer.task, timeout_seconds=5))
         return answer.task
     delay_s = call.integer("delay")

@@ -163,7 +163,7 @@ _FILES = (
     _flag("create-base-path", "Create the path", "Create the directory if it is missing.", "1"),
     _flag("mkdir", "mkdir", "Older name of create-base-path, which overrides it.", "1"),
     Option("create-subdirs", "boolean", "With either value, a content directory is created when it is first needed.",
-           default="1"),
+           default="1", advanced=True),
     Option("content-dirs", "string", "Other names for the content directories.", support=IGNORED,
            reason="rename the directories"),
 )

@@ -5,6 +5,7 @@ import re
 import pytest
 
 from agent.hypervisors.kvm.errors import translate
+from agent.storage.schema import make_section
 from gateway.client_errors import WORDINGS
 from gateway.envelope import ResponseFormat, success
 from gateway.errors import from_error
@@ -76,6 +77,7 @@ async def test_deleting_a_missing_file_succeeds_but_not_a_missing_disk(client, a
 
 
 async def test_a_file_is_gone_when_its_deletion_returns(client, agent):
+    agent.replies["DeleteVolume"] = volume_pb2.DeleteVolumeResponse(task=UPID)
     await client.ask("DELETE", "/nodes/n1/storage/local/content/iso/a.iso", headers=BY_TOKEN)
     assert agent.requests("WaitTask")
 
@@ -88,6 +90,10 @@ async def test_deleting_a_missing_user_succeeds(client, agent):
 async def test_a_pool_names_itself(client, agent):
     agent.replies["ListPools"] = access_pb2.ListPoolsResponse(pools=[{"pool": "shop"}])
     assert (await client.ask("GET", "/pools/shop", headers=BY_TOKEN))[2]["data"]["poolid"] == "shop"
+
+
+def test_a_directory_storage_need_not_create_its_subdirectories():
+    assert make_section("files", "dir", {"path": "/srv/files", "create-subdirs": "0"})["create-subdirs"] == "0"
 
 
 async def test_a_snippet_has_a_format(client, agent):

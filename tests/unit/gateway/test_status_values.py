@@ -26,7 +26,6 @@ def agent():
         guests=[load | {"vmid": 100, "cpus": 1, "cpu": 1.0}, load | {"vmid": 101, "cpus": 3, "cpu": 0.0}],
         pools=["empty", "shop"],
     )
-    made.replies["GetClusterStatus"] = cluster_pb2.GetClusterStatusResponse(nodes=NODES)
     return made
 
 

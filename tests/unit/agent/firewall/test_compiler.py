@@ -271,3 +271,10 @@ async def test_config_check_finds_a_name_that_the_cluster_file_lacks():
     await store.write(NODE.path, b"[RULES]\nIN DROP -source +office\nIN DROP -source +ofice\nIN ACEPT\n")
     for path in ("", NODE.path):
         assert [one.line for one in (await check_store(store, path))[NODE.path]] == [3, 4]
+
+
+def test_a_huge_connection_limit_is_accepted_without_a_huge_hash_table():
+    node = Scope("node", "n1")
+    files = {CLUSTER: b"[OPTIONS]\nenable: 1\n", node: b"[OPTIONS]\nnf_conntrack_max: 999999999\n"}
+    sysctls = Compiler().compile(Inputs("n1", files)).sysctls
+    assert sysctls == {"nf_conntrack_max": "999999999", "nf_conntrack_buckets": str(1 << 26)}

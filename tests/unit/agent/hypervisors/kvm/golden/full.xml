@@ -161,6 +161,7 @@
     </controller>
     <memballoon model="virtio" freePageReporting="on">
       <address type="pci" bus="0x0" slot="0x3" function="0x0"/>
+      <stats period="5"/>
     </memballoon>
     <rng model="virtio">
       <backend model="random">/dev/urandom</backend>
