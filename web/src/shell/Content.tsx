@@ -38,9 +38,7 @@ function GuestFrame({ vmid }: { vmid: string }) {
           <SummaryProblems resource={guest} />
         </>
       }
-      subtitle={
-        <>{jt`${guest.type === "qemu" ? t`Virtual machine` : t`Container`} ${vmid} on ${<a href={link("node", guest.node)}>{guest.node}</a>}`}</>
-      }
+      subtitle={jt`${guest.type === "qemu" ? t`Virtual machine` : t`Container`} ${vmid} on ${<a href={link("node", guest.node)}>{guest.node}</a>}`}
       badges={
         <>
           <ResourceStatus resource={guest} />
@@ -80,7 +78,7 @@ function StorageFrame({ node, name }: { node: string; name: string }) {
       ids={[node, name]}
       props={{ storage }}
       title={name}
-      subtitle={<>{jt`Storage on ${<a href={link("node", node)}>{node}</a>}`}</>}
+      subtitle={jt`Storage on ${<a href={link("node", node)}>{node}</a>}`}
       badges={<ResourceStatus resource={storage} />}
       notice={<SummaryProblems resource={storage} />}
     />

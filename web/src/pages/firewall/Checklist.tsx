@@ -2,9 +2,8 @@ import { type Guest, put, send, useApi } from "@/api";
 import { t } from "@/lib/i18n";
 import { parseProperties } from "@/lib/properties";
 import { can, guestPath, link, needs } from "@/state";
-import { Badge, Card, isChecked, openForm, type Values } from "@/ui";
+import { Badge, Card, isChecked, openForm, Switch, type Values } from "@/ui";
 import { ROLLBACK_SECONDS, type Target } from "./fields";
-import { Switch } from "@/ui";
 
 const CLUSTER_OPTIONS = "/cluster/firewall/options";
 

@@ -13,12 +13,12 @@ import {
   type Field,
   openForm,
   perform,
+  Switch,
   Table,
   updateParams,
   type Values,
 } from "@/ui";
 import { ruleFields, type Target } from "./fields";
-import { Switch } from "@/ui";
 import "@/styles/admin.css";
 
 type Rule = Values & { pos: number; errors?: Record<string, string> };

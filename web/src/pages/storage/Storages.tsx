@@ -126,7 +126,7 @@ export default function Storages() {
             value: ({ storage }) => yesNo(storages.value.some((entry) => entry.storage === storage && entry.shared)),
             secondary: true,
           },
-          switchColumn(({ storage, disable }) => ({
+          switchColumn(({ storage, disable }: Definition) => ({
             name: storage,
             on: !disable,
             disabled,
