@@ -205,6 +205,10 @@ def test_filters_select_by_all_or_any_property():
     assert network.select_nics(nics, None, is_bond=True) == nics
     with pytest.raises(InvalidInput, match="selects 2 NICs"):
         network.select_nics(nics, None, is_bond=False)
+    spare, cabled = (Nic("eno1", MAC, has_link, properties={"ID_NET_NAME": "eno1"}) for has_link in (False, True))
+    assert network.select_nics((spare, cabled), Filter({"ID_NET_NAME": "*"}), is_bond=False) == (cabled,)
+    with pytest.raises(InvalidInput, match="selects 2 NICs"):
+        network.select_nics((cabled, cabled), Filter({"ID_NET_NAME": "*"}), is_bond=False)
 
 
 def test_a_mirror_needs_two_usable_disks_with_equal_sectors():

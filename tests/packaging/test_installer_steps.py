@@ -202,3 +202,4 @@ def test_both_disks_of_a_mirror_become_bootable(carry_out, monkeypatch, tmp_path
         (f"absent0p{n}", f"absent1p{n}") for n in (2, 3, 4)
     ]
     assert sum("--stop" in command for command in commands) == 3
+    assert next(command[0] for command in commands if "of=/dev/md2" in command or "vgcreate" in command) == "dd"

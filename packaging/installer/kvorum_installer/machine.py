@@ -28,6 +28,8 @@ LEASE_WAIT_S = 40
 ENVIRONMENT = {
     "DM_DISABLE_UDEV": "1",
     "MDADM_NO_UDEV": "1",
+    # Otherwise `udevadm settle` does not wait in a chroot.
+    "SYSTEMD_IGNORE_CHROOT": "1",
     "DEBIAN_FRONTEND": "noninteractive",
     "LVM_SUPPRESS_FD_WARNINGS": "1",
 }

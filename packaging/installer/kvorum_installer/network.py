@@ -61,6 +61,10 @@ class Network:
 def select_nics(nics: Sequence[Nic], wanted: Filter | None, *, is_bond: bool) -> tuple[Nic, ...]:
     """Return the NICs that the answer file selects: one, or several for a bond."""
     found = tuple(nic for nic in nics if wanted is None or wanted.matches(nic.properties))
+    linked = tuple(nic for nic in found if nic.has_link)
+    # Files for Proxmox VE often have the pattern "*".
+    if wanted and not is_bond and len(linked) == 1:
+        return linked
     if not found or (len(found) > 1) != is_bond:
         choices = (f"{nic.name} (ID_NET_NAME_MAC {nic.properties.get('ID_NET_NAME_MAC', 'unknown')})" for nic in nics)
         raise InvalidInput(

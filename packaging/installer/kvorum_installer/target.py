@@ -93,6 +93,8 @@ def _mirrored(partitions: list[list[str]]) -> Iterator[list[str]]:
             run("mdadm", "--create", array, "--run", f"--homehost={HOMEHOST}", *level, *options, *members)
             stack.callback(run, "mdadm", "--stop", array)
             stack.callback(run, "udevadm", "settle")
+            # The volume group of an earlier mirror would reappear in the array. wipefs might read the other disk.
+            run("dd", "if=/dev/zero", f"of={array}", "bs=1M", "count=4", "conv=nocreat,fsync")
         yield list(ARRAYS)
 
 
