@@ -21,7 +21,7 @@ from agent.storage.zpool_status import read_status
 from agent.tasks import TaskHandle
 from kvorum.config import Section
 from kvorum.config.replication import valid_jobs
-from kvorum.errors import InvalidInput, NotFound, Refused
+from kvorum.errors import InvalidInput, KvorumError, NotFound, Refused
 
 from . import storage_config
 from .disk_storage import require_no_guest
@@ -81,6 +81,9 @@ async def check_removal(context: OperationContext, removal: Removal) -> HostPool
         raise Refused(f"{name} holds the node's system", remedy="reinstall the node to remove it")
     await _require_no_volumes(context, pool)
     if pool.type in ("lvm", "lvmthin"):
+        # The host also sees the volume groups that a guest has created on a disk that it was given.
+        paths = await _devices(pool)
+        await require_no_guest(context, [one for one in await host_disks.list_disks() if one.path in paths])
         rows = await lvm.report("lv", "lv_name,lv_attr,pool_lv", pool.volume_group or name)
         own = [row for row in rows if pool.type == "lvm" or name in (row["lv_name"], row["pool_lv"])]
         # A thin pool counts as open while any of its volumes is active.
@@ -197,3 +200,9 @@ async def replace_in_mirror(context: OperationContext, handle: TaskHandle, disk:
         handle.commit()
         paths = await system_mirror.replace(handle, plan, script, disk.serial)
     await system_mirror.finish(handle, plan, paths)
+    if plan.old:
+        try:
+            # An administrator may have added a partition behind those of the mirror.
+            await wipe(context, handle, await host_disks.find_disk(plan.old))
+        except KvorumError as error:
+            handle.warn(f"remove {plan.old} before the next boot, which could use its outdated data: {error.message}")

@@ -9,7 +9,7 @@ from typing import Any
 from agent.host import boot_loader
 from agent.host.commands import run
 from agent.tasks import TaskHandle
-from kvorum.errors import CommandFailed, KvorumError
+from kvorum.errors import CommandFailed
 
 from . import arrays, host_disks, mounts
 from .mirror_plan import Replacement, partition_script, system_arrays
@@ -50,16 +50,11 @@ async def replace(handle: TaskHandle, plan: Replacement, script: str, serial: st
 
 
 async def finish(handle: TaskHandle, plan: Replacement, paths: list[str]) -> None:
-    """Wait until the arrays are rebuilt, and release the old disk."""
+    """Wait until the arrays are rebuilt, and take the old disk out of them."""
     for path in paths:
         await _wait(handle, path, plan.new)
         await host_disks.run_logged(handle, ["mdadm", path, "--remove", "failed"])
     handle.log(f"the system mirror is complete, and {plan.new} is bootable")
-    if plan.old:
-        try:
-            await host_disks.wipe(handle, await host_disks.find_disk(plan.old))
-        except KvorumError as error:
-            handle.warn(f"remove {plan.old} before the next boot, which could use its outdated data: {error.message}")
 
 
 async def _add(handle: TaskHandle, array: arrays.MdArray, partition: str, old: str) -> None:

@@ -8,6 +8,7 @@ import pytest
 from agent.datacenter import disk_upkeep, storage_config
 from agent.storage import host_disks
 from agent.storage.host_pools import HostPool, PoolDevice
+from agent.storage.mirror_plan import Replacement
 from agent.tasks.inline import InlineHandle
 from kvorum.errors import NotFound, Refused
 
@@ -72,6 +73,28 @@ async def test_a_disk_is_wiped_only_when_nothing_uses_it(disk, pools, tmp_path):
     await disk_upkeep.wipe(fake_host(FakeStore({})), InlineHandle(), disk)
     await host_disks.require_empty(replace(disk, usage=""))
     assert not (tmp_path / "disk").read_bytes().strip(b"\0")
+
+
+async def test_a_volume_group_on_a_guests_disk_is_kept(disk, pools):
+    pools.append(HostPool("lvm", "vg", devices=[PoolDevice(f"{disk.path}p1")]))
+    context = fake_host(FakeStore({"nodes/n1/qemu-server/100.conf": f"scsi0: {disk.path}\n"}))
+    with pytest.raises(Refused, match="used by guest 100"):
+        await disk_upkeep.check_removal(context, disk_upkeep.Removal("lvm", "vg", "", True, True))
+
+
+@pytest.mark.parametrize(("files", "is_kept"), [({}, False), ({"storage.cfg": "lvm: extra\n\tvgname vg\n"}, True)])
+async def test_a_replaced_system_disk_is_wiped_unless_it_holds_more(disk, pools, monkeypatch, files, is_kept):
+    async def check(*arguments):
+        return Replacement([], "/dev/source", "/dev/new", disk.path, is_resumed=False), ""
+
+    async def rebuild(*arguments):
+        return []
+
+    monkeypatch.setattr(disk_upkeep, "check_mirror_replacement", check)
+    monkeypatch.setattr(disk_upkeep.system_mirror, "replace", rebuild)
+    pools.append(HostPool("lvm", "vg", devices=[PoolDevice(f"{disk.path}p1")]))
+    await disk_upkeep.replace_in_mirror(fake_host(FakeStore(files)), InlineHandle(), disk, disk.path)
+    assert bool(output("wipefs", "--no-act", disk.path)) == is_kept
 
 
 @pytest.mark.parametrize(
