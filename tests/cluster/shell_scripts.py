@@ -119,7 +119,7 @@ has "$(pct mount 320 2>&1)" 'mp0 leads to .*, where another volume is mounted'
 is "$(grep -c /lxc/320/ /proc/mounts)$(losetup -a | grep vm-320-)" 0
 pct set 320 --delete mp1 --mp0 "$(pct config 320 | sed -n 's/^mp0: //p' | sed s,mp=/top,mp=/data,)"
 pct start 320
-has "$(pct fstrim 320)" '^mp1: skipped'
+has "$(pct fstrim 320)" '^mp0: [1-9][0-9]* bytes trimmed'
 is "$(pct exec 320 cat /data/file)" one
 fails 255 pct mount 320
 """
