@@ -52,7 +52,9 @@ def plan_replacement(arrays: Sequence[MdArray], new: str, old: str) -> Replaceme
     complete = set.intersection(*(array.working_disks for array in arrays))
     if old and old not in members:
         raise Refused(f"{old} is not in the system mirror", remedy="do not name an old disk that has been removed")
-    if new in complete:
+    # The kernel finishes the copy of an interrupted replacement, but leaves the old disk in the arrays.
+    is_copied = old and len(complete) > 1 and not any(old in array.working_disks for array in arrays)
+    if new in complete and not is_copied:
         raise Refused(f"{new} is already in the system mirror", remedy="name the new disk")
     if any(new in array.faulty_disks for array in arrays):
         raise Refused(f"{new} has failed in the system mirror", remedy="use another disk")
@@ -67,7 +69,7 @@ def plan_replacement(arrays: Sequence[MdArray], new: str, old: str) -> Replaceme
             raise Refused("no disk of the system mirror has failed", remedy="name the disk to replace")
         # A disk that has failed in one array is taken out of the others too.
         old = min(members - complete) if len(members - complete) == 1 else ""
-    return Replacement(arrays, min(complete - {old}), new, old, is_resumed=new in members)
+    return Replacement(arrays, min(complete - {old, new}), new, old, is_resumed=new in members)
 
 
 def partition_script(table: Mapping[str, Any], new: str, size_bytes: int, sector_bytes: int) -> str:
