@@ -29,7 +29,8 @@ class WriteBatches:
             task = asyncio.create_task(self._flush(sender, batch))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
-        batch.append((request, result := asyncio.get_running_loop().create_future()))
+        result: asyncio.Future[Entry] = asyncio.get_running_loop().create_future()
+        batch.append((request, result))
         return await result
 
     async def _flush(self, sender: Sender, batch: _Waiting) -> None:

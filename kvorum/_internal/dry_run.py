@@ -64,7 +64,7 @@ def stop_before(request: object = None) -> None:
 
 async def pass_on(channel: Any, request: Any, metadata: Iterable[tuple[str, str]], timeout_s: float) -> None:
     """Continue a dry run in an agent. Raises Accepted, or the agent's refusal as an AioRpcError."""
-    if (name := rpc_of(type(request))[1]) not in METHODS:
+    if (name := rpc_of(request.__class__)[1]) not in METHODS:
         raise Accepted
     (service,) = (one for one in request.DESCRIPTOR.file.services_by_name.values() if name in one.methods_by_name)
     method = channel.unary_unary(f"/{service.full_name}/{name}")

@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from kvorum.config import cloudinit, mappings
-from kvorum.config._nic_models import NIC_MODELS
+from kvorum.config._nic_models import NIC_MODELS as NIC_MODELS  # noqa: PLC0414 - re-exported
 from kvorum.config.guest import DRIVE_BUSES
 
 from . import formats
