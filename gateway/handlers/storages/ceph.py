@@ -43,7 +43,9 @@ _POOL_OPTIONS = {
     "pg_num": integer("Number of placement groups", optional=True, minimum=1, maximum=32768),
     "pg_num_min": integer("Lower limit for the autoscaler", optional=True, minimum=0, maximum=32768),
     "target_size": text("Expected size, for the autoscaler", optional=True, pattern=r"\d+(\.\d+)?[KMGT]?"),
-    "target_size_ratio": number("Expected share of the capacity, for the autoscaler", optional=True, minimum=0),
+    "target_size_ratio": number(
+        "Expected share of the capacity, for the autoscaler", optional=True, minimum=0, maximum=2**32
+    ),
 }
 _SETUP = {
     "disks": words("Empty disks, as NODE:DEVICE"),
@@ -262,9 +264,9 @@ OPERATIONS = (
     _direct(f"POST {_NODE}/osd", "CreateCephOsd", "Create an OSD", {
         "dev": _DISK,
         "db_dev": text("Disk for the DB volume", optional=True, max_length=255),
-        "db_dev_size": number("Size in GiB. Default: 10% of the OSD", optional=True, minimum=1),
+        "db_dev_size": number("Size in GiB. Default: 10% of the OSD", optional=True, minimum=1, maximum=2**30),
         "wal_dev": text("Disk for the WAL volume", optional=True, max_length=255),
-        "wal_dev_size": number("Size in GiB. Default: 1% of the OSD", optional=True, minimum=0.5),
+        "wal_dev_size": number("Size in GiB. Default: 1% of the OSD", optional=True, minimum=0.5, maximum=2**30),
         "crush-device-class": text("Device class. Default: detected", optional=True),
         "encrypted": _optional("Encrypt the OSD"),
     }),

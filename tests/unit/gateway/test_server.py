@@ -85,7 +85,18 @@ async def test_api_token_or_cookie_with_csrf_token_can_write(
     status, _, body = await client.ask("POST", "/nodes/n1/qemu/100/status/stop", headers=headers)
     assert (status, body) == (200, {"data": UPID})
     assert agent.requests("StopGuest") == [guest_pb2.StopGuestRequest(name="nodes/n1/vms/100")]
-    assert [request.skip_capabilities for request in agent.requests("Verify")] == [True]
+    assert [request.skip_capabilities for request in agent.requests("Verify")] == (
+        [] if headers is BY_TOKEN else [True]
+    )
+
+
+async def test_a_wrong_token_cannot_write_or_send_a_large_body(client: Front, agent: FakeAgent) -> None:
+    agent.replies["StopGuest"] = agent.replies["Verify"] = errors.Unauthenticated("invalid token")
+    path = "/nodes/n1/qemu/100/status/stop"
+    assert (await client.ask("POST", path, headers=BY_TOKEN))[0] == 401
+    assert (await client.ask("POST", path, headers=BY_TOKEN, data={"unknown": "1"}))[0] == 401
+    assert (await client.ask("POST", path + "?timeout=1", headers=BY_TOKEN, data={"x": "x" * 20_000}))[0] == 401
+    assert len(agent.requests("StopGuest")) == 1
 
 
 async def test_login_returns_ticket_and_csrf_token(client: Front, agent: FakeAgent) -> None:

@@ -16,7 +16,8 @@ export const QUOTA_RESOURCES = [
 type Amounts = Partial<Record<(typeof QUOTA_RESOURCES)[number]["name"], number>>;
 
 /** Return the vCPUs and memory that a quota counts for these settings. */
-export function assigned({ cores = 1, sockets = 1, memory = 512 }: Values) {
+export function assigned({ cores = 1, sockets = 1, ...values }: Values) {
+  const memory = values["memory.current"] ?? values.memory ?? 512;
   return { vcpus: Number(cores) * Number(sockets), memory: Number(String(memory).replace(/^current=/, "")) * MIB };
 }
 
@@ -26,7 +27,7 @@ export function addedBy(values: Values, initial: Values): Amounts {
   const after = assigned({ ...initial, ...values });
   return {
     ...("cores" in values && { vcpus: after.vcpus - before.vcpus }),
-    ...("memory" in values && { memory: after.memory - before.memory }),
+    ...(("memory" in values || "memory.current" in values) && { memory: after.memory - before.memory }),
   };
 }
 
