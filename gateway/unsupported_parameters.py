@@ -52,7 +52,6 @@ UNSUPPORTED = (
                 "only simple, vlan and vxlan zones exist, without controllers or fabrics"),
     Unsupported(_ZONE, "bridge-disable-mac-learning", "bridges always learn addresses"),
     Unsupported(_ZONE, "dns dnszone reversedns", "there are no DNS plugins"),
-    Unsupported(r"(POST|PUT) /cluster/sdn/vnets/\{vnet\}/subnets.*", "dnszoneprefix", "there are no DNS plugins"),
     Unsupported(_STORAGE, "comstar_hg comstar_tg iscsiprovider lio_tpg nowritecache zfs-base-path",
                 "there is no ZFS over iSCSI storage"),
     Unsupported(_STORAGE, "skip-cert-verification", "there is no ESXi storage"),
@@ -60,7 +59,7 @@ UNSUPPORTED = (
     Unsupported(r"POST .*/ceph/init", "pg_bits", "set pg_num for each pool"),
     Unsupported(r"POST .*/ceph/mds/\{name\}", "hotstandby", "run 'ceph fs set NAME allow_standby_replay true'"),
     Unsupported(r"POST .*/ceph/osd", "osds-per-device", "partition the disk, and create an OSD on each partition"),
-    Unsupported(r"POST .*/ceph/pool", "erasure-coding", "create the pool with 'ceph', and name it in the storage's data-pool"),
+    Unsupported(r"POST .*/ceph/pool", "erasure-coding", "create the pool with 'ceph', and name it in a new storage's data-pool"),
     Unsupported(_STORAGE, "authsupported", "set Ceph's authentication in its own config file"),
     Unsupported(r"(POST|PUT) /cluster/metrics/server/\{id\}", "otel-compression otel-headers otel-max-body-size otel-path "
                 "otel-protocol otel-resource-attributes otel-timeout otel-verify-ssl", "use an InfluxDB or Graphite server"),

@@ -72,6 +72,14 @@ def initial(fsid: str, size: int, min_size: int, *, is_single_host: bool) -> str
     return with_own_keyrings(with_values("", "global", values))
 
 
+def default_copies(text: str, size: int = 0) -> tuple[int, int]:
+    """Return the size and min_size of a new pool. A `size` replaces the configured one."""
+    values = (get(text, f"osd_pool_default_{key}") for key in ("size", "min_size"))
+    own_size, own_min_size = (int(one) if one.isdecimal() else 0 for one in values)
+    size = size or own_size or 3
+    return size, min(size, own_min_size or 2)
+
+
 def with_own_keyrings(text: str) -> str:
     """Replace the paths of keyrings in Proxmox VE's file system with Kvorum's."""
     for (section, key), value in settings(text).items():

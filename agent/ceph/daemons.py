@@ -60,6 +60,7 @@ async def wait_until_running(ceph: Ceph, daemons: Sequence[str], *, is_running: 
 async def create(ceph: Ceph, guests: OperationContext, handle: TaskHandle, request: pb.CreateCephDaemonRequest) -> None:
     kind = request.type
     daemon = f"{kind}.{request.id or ceph.node}"
+    is_first = kind == "mon" and not conf.get(ceph.config, "mon_host")
     async with lock(ceph) if kind == "mon" else nullcontext():
         if kind == "mon":
             # Another node may have created the first monitor meanwhile.
@@ -78,6 +79,9 @@ async def create(ceph: Ceph, guests: OperationContext, handle: TaskHandle, reque
         await start(ceph, handle, [daemon])
         await wait_until_running(ceph, [daemon])
         await upkeep.follow_monitors(ceph, guests)
+    if is_first:
+        # As in Proxmox VE. Without a manager, Ceph reports neither usage nor the state of the data.
+        await create(ceph, guests, handle, pb.CreateCephDaemonRequest(type="mgr"))
 
 
 async def _let_modules_load() -> None:

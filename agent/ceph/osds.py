@@ -64,7 +64,8 @@ async def _check_disks(ceph: Ceph, guests: OperationContext, empty: Sequence[Hos
     # After a failure, ceph-volume erases the volumes with the new OSD's number, whichever cluster they belong to.
     if foreign := [one for one in found if one.cluster not in ("", conf.get(ceph.config, "fsid"))]:
         name = ", ".join(foreign[0].devices) or foreign[0].details["lv_path"]
-        raise Refused(f"{name} holds an OSD of another Ceph cluster", remedy="wipe or remove that disk first")
+        remedy = f"unplug it, or run 'kvorum disk remove-pool {foreign[0].details['vg_name']} --type lvm --wipe'"
+        raise Refused(f"{name} holds an OSD of another Ceph cluster", remedy=remedy)
     kinds = {disk.path: {one.type for one in found if disk.path in one.devices} for disk, _ in extras.values()}
     unshared = [disk for disk, _ in extras.values() if not (kinds[disk.path] and kinds[disk.path] <= {"db", "wal"})]
     await host.require_unused(guests, [*empty, *unshared])
@@ -176,8 +177,8 @@ async def delete(ceph: Ceph, handle: TaskHandle, request: pb.DeleteCephOsdReques
         if owner != ceph.node and (osd["up"] or request.cleanup):
             raise Refused(f"{daemon} is on {owner}", remedy="destroy it there")
         if not request.force and (refusal := await reports.refusal(ceph, "destroy", daemon)):
-            remedy = f"run 'kvorum ceph osd out {request.osd}' and wait, or use 'kvorum ceph osd replace'"
-            raise Refused(f"cannot destroy {daemon}: {refusal}", remedy=remedy)
+            remedy = f"run 'kvorum ceph osd out {request.osd}' and wait, use 'kvorum ceph osd replace', or add --force"
+            raise Refused(f"cannot destroy {daemon}: {refusal.rstrip('.')}", remedy=remedy)
         handle.commit()
         if owner == ceph.node:
             await _retire(osd)

@@ -1,12 +1,15 @@
 """Pools and file systems, and the storages on them."""
 
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from agent.datacenter import storage_config
 from agent.guests.context import OperationContext
+from agent.guests.volume_references import format_uses, uses_of_storage
 from agent.host.commands import run
+from agent.storage.schema import make_section
 from agent.tasks import TaskHandle
+from kvorum.config import Section
 from kvorum.config.options.storage import setting
 from kvorum.errors import AlreadyExists, InvalidInput, NotFound, Refused
 from kvorum.ids import parse_storage_id
@@ -32,9 +35,9 @@ async def _names(ceph: Ceph) -> list[str]:
 async def create(ceph: Ceph, guests: OperationContext, handle: TaskHandle, request: pb.CreateCephPoolRequest) -> None:
     if request.name in await _names(ceph):
         raise AlreadyExists(f"pool {request.name} already exists", remedy="change it with 'kvorum ceph pool set'")
-    size = request.options.get("size") or conf.get(ceph.config, "osd_pool_default_size") or "3"
-    min_size = min(size, conf.get(ceph.config, "osd_pool_default_min_size").strip("0") or "2")
-    options = _NEW | {"size": size, "min_size": min_size} | dict(request.options)
+    given = request.options.get("size")
+    size, min_size = conf.default_copies(ceph.config, int(rules.checked("size", given)) if given else 0)
+    options = _NEW | {"size": str(size), "min_size": str(min_size)} | dict(request.options)
     settings = rules.pool_settings(
         options, {"size": 0, "min_size": 0}, allows_one=request.allow_min_size_one or ceph.allows_one_copy
     )
@@ -85,34 +88,54 @@ async def _apply(
             return any(one["name"] == name for one in (await ceph.ask("df"))["pools"])
 
         await wait_for(is_reported, f"the manager to report pool {name}")
-        caps = ["mon", "allow r, profile rbd", "osd", f"profile rbd pool={name}"]
-        await _add_storage(
-            ceph, guests, handle, name, "rbd", caps=caps, options={"pool": name, "content": "images,rootdir"}
-        )
+        await _add_storage(ceph, guests, handle, name, "rbd", options={"pool": name, "content": "images,rootdir"})
+
+
+async def with_login(ceph: Ceph, name: str, kind: str, options: Mapping[str, str]) -> dict[str, str]:
+    """Add the monitors to a new storage's options, and a key that opens nothing else, since QEMU gets that key."""
+    found = {**options, "monhost": " ".join(conf.monitors_of(await ceph.ask("mon dump")))}
+    section = make_section(name, kind, found)
+    if kind == "rbd":
+        known = await _names(ceph)
+        wanted = list(filter(None, (setting(section, "pool"), section.get("data-pool"))))
+        caps = ["mon", "allow r, profile rbd", "osd", ", ".join(f"profile rbd pool={one}" for one in wanted)]
+    else:
+        known = [one["name"] for one in await ceph.ask("fs ls")]
+        wanted = [found.setdefault("fs-name", known[0] if known else "cephfs")]
+        caps = ["mon", "allow r", "mds", f"allow rw fsname={wanted[0]}", "osd", f"allow rw tag cephfs data={wanted[0]}"]
+    if absent := [one for one in wanted if rules.checked("name", one) not in known]:
+        what = "pool" if kind == "rbd" else "file system"
+        raise NotFound(f"Ceph has no {what} {absent[0]}", remedy="create it, or set monhost for another Ceph cluster")
+    user = "-".join(["kvorum", kind, *wanted])
+    keyring = await ceph.raw("auth get-or-create", entity=f"client.{user}", caps=caps)
+    return found | {"username": user, "keyring": keyring.decode()}
 
 
 async def _add_storage(
-    ceph: Ceph,
-    guests: OperationContext,
-    handle: TaskHandle,
-    name: str,
-    kind: str,
-    *,
-    caps: list[str],
-    options: dict[str, str],
+    ceph: Ceph, guests: OperationContext, handle: TaskHandle, name: str, kind: str, *, options: Mapping[str, str]
 ) -> None:
-    """Add a storage with a key that opens nothing else, since QEMU gets that key."""
-    user = f"kvorum-{kind}-{name}"
-    keyring = (await ceph.raw("auth get-or-create", entity=f"client.{user}", caps=caps)).decode()
-    login = {"monhost": " ".join(conf.monitors_of(await ceph.ask("mon dump"))), "username": user, "keyring": keyring}
-    await storage_config.add_storage(guests, name, kind, login | options)
+    await storage_config.add_storage(guests, name, kind, await with_login(ceph, name, kind, options))
     handle.log(f"added storage {name}")
 
 
-async def _remove_storages(ceph: Ceph, guests: OperationContext, kind: str, name: str, ids: Sequence[str]) -> None:
-    for one in ids:
-        await storage_config.remove_storage(guests, one)
-    await ceph.ask("auth rm", entity=f"client.kvorum-{kind}-{name}")
+async def _require_no_volumes(guests: OperationContext, storages: Sequence[Section]) -> None:
+    files = await guests.inventory.all(linearizable=True)
+    for one in storages:
+        if uses := uses_of_storage(files, one.id):
+            raise Refused(
+                f"guests have volumes on storage '{one.id}': {format_uses(uses)}", remedy="move or delete them first"
+            )
+
+
+async def _remove_storages(
+    ceph: Ceph, guests: OperationContext, kind: str, name: str, storages: Sequence[Section]
+) -> None:
+    for one in storages:
+        await storage_config.remove_storage(guests, one.id)
+    users = {f"kvorum-{kind}-{name}", *(setting(one, "username") for one in storages)}
+    await ceph.ask_all(
+        *(("auth rm", {"entity": f"client.{one}"}) for one in users if one.startswith(f"kvorum-{kind}-"))
+    )
 
 
 async def _objects(ceph: Ceph, pools: Sequence[str]) -> int:
@@ -125,18 +148,7 @@ async def _content(ceph: Ceph, pool: rules.Json) -> str:
     if "rbd" in pool["application_metadata"]:
         config, keyring = ceph.files()
         for listing in (["ls"], ["trash", "ls"], ["namespace", "ls"]):
-            command = [
-                "rbd",
-                "--conf",
-                str(config),
-                "--keyring",
-                str(keyring),
-                "--format",
-                "json",
-                *listing,
-                "--pool",
-                name,
-            ]
+            command = ["rbd", f"--conf={config}", f"--keyring={keyring}", "--format=json", *listing, f"--pool={name}"]
             if found := json.loads((await run(command, timeout_s=TIMEOUT_S)).stdout):
                 return ", ".join(one if isinstance(one, str) else one["name"] for one in found[:5])
     stored = sum(one["stats"]["stored"] for one in (await ceph.ask("df"))["pools"] if one["name"] == name)
@@ -151,13 +163,18 @@ async def delete(ceph: Ceph, guests: OperationContext, handle: TaskHandle, reque
         raise NotFound(f"Ceph has no pool {name}", remedy="see 'kvorum ceph pool list'")
     if not request.force and (content := await _content(ceph, pool)):
         raise Refused(f"pool {name} holds {content}", remedy="delete its content first, or lose it with --force")
-    handle.commit()
+    own = upkeep.storages_on(ceph, (await storage_config.load(guests))[0])
+    using = [one for one in own if one.type == "rbd" and name in (setting(one, "pool"), one.get("data-pool"))]
     if request.remove_storages:
-        own = upkeep.storages_on(ceph, (await storage_config.load(guests))[0])
-        ids = [one.id for one in own if one.type == "rbd" and name in (setting(one, "pool"), one.get("data-pool"))]
-        await _remove_storages(ceph, guests, "rbd", name, ids)
+        await _require_no_volumes(guests, using)
+    handle.commit()
+    # The storages and their permissions must stay if Ceph refuses.
     await _delete(ceph, name)
     handle.log(f"destroyed pool {name}")
+    if request.remove_storages:
+        await _remove_storages(ceph, guests, "rbd", name, using)
+    elif using:
+        handle.log(f"kept the storage {', '.join(one.id for one in using)}; remove it with 'kvorum storage remove'")
 
 
 async def _file_system(ceph: Ceph, name: str) -> rules.Json:
@@ -187,10 +204,8 @@ async def create_fs(ceph: Ceph, guests: OperationContext, handle: TaskHandle, re
     await wait_for(is_active, f"file system {name} to become active")
     handle.log(f"file system {name} is active")
     if request.add_storage:
-        caps = ["mon", "allow r", "mds", f"allow rw fsname={name}", "osd", f"allow rw tag cephfs data={name}"]
-        await _add_storage(
-            ceph, guests, handle, name, "cephfs", caps=caps, options={"fs-name": name, "content": "backup,iso,vztmpl"}
-        )
+        options = {"fs-name": name, "content": "backup,iso,vztmpl"}
+        await _add_storage(ceph, guests, handle, name, "cephfs", options=options)
 
 
 async def delete_fs(ceph: Ceph, guests: OperationContext, handle: TaskHandle, request: pb.DeleteCephFsRequest) -> None:
@@ -207,7 +222,7 @@ async def delete_fs(ceph: Ceph, guests: OperationContext, handle: TaskHandle, re
         raise Refused(f"storage {enabled[0]} uses file system {name}", remedy="disable it, or add --remove-storages")
     handle.commit()
     if request.remove_storages:
-        await _remove_storages(ceph, guests, "cephfs", name, [one.id for one in using])
+        await _remove_storages(ceph, guests, "cephfs", name, using)
     await ceph.ask("fs fail", fs_name=name)
     await ceph.ask("fs rm", fs_name=name, yes_i_really_mean_it=True)
     for pool in (found["metadata_pool"], *found["data_pools"]) if request.remove_pools else ():

@@ -41,16 +41,28 @@ def _keyring(entity: str, key: str, *services: str) -> bytes:
     return "".join([f"[{entity}]\n\tkey = {key}\n", *(f'\tcaps {one} = "allow *"\n' for one in services)]).encode()
 
 
+def _changed(text: str, request: pb.InitCephRequest, public: str, private: str) -> str:
+    """Apply what a repeated `init` names to ceph.conf. Raises InvalidInput."""
+    if request.size or request.min_size:
+        size, min_size = conf.default_copies(text, request.size)
+        min_size = request.min_size or min_size
+        rules.check_copies(size, min_size, allows_one=request.allow_min_size_one)
+        text = conf.with_values(
+            text, "global", {"osd_pool_default_size": str(size), "osd_pool_default_min_size": str(min_size)}
+        )
+    return conf.with_networks(text, public, private)
+
+
 async def init(context: AgentContext, request: pb.InitCephRequest) -> None:
-    size = request.size or 3
-    min_size = request.min_size or min(size, 2)
-    rules.check_copies(size, min_size, allows_one=request.allow_min_size_one)
     public = conf.parse_network(request.network, "network")
     private = conf.parse_network(request.cluster_network, "cluster_network")
     async with cluster_lock(context.paths.clusterfs_socket, "ceph-init"):
         if ceph := await managed(context, linearizable=True):
-            await ceph.change_config(lambda text: conf.with_networks(text, public, private), "set the networks")
+            await ceph.change_config(lambda text: _changed(text, request, public, private), "change the defaults")
             return
+        size = request.size or 3
+        min_size = request.min_size or min(size, 2)
+        rules.check_copies(size, min_size, allows_one=request.allow_min_size_one)
         own = [one for one in await host.addresses() if one.startswith(f"{context.require_identity().address}/")]
         if not (public := public or conf.parse_network("".join(own[:1]), "network")):
             raise InvalidInput("cannot tell this node's network", field="network", remedy="name it")

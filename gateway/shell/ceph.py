@@ -4,6 +4,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from gateway.schema import text
+from gateway.shell.formats import is_text
 from gateway.shell.verb import Missing, Native, Parameters, Program, Verb
 
 if TYPE_CHECKING:
@@ -23,6 +24,14 @@ def _create(kind: str, key: str, default: str = "") -> Verb:
     return replace(Verb(f"POST {_CEPH}/{kind}/{{{key}}}", run=run), options={key: name})
 
 
+def _pools(api: "Api", verb: Verb, given: Parameters) -> Any:
+    """List the pools. A table has no room for their nested values."""
+    rows = api.call(verb.route, given)
+    if not is_text(api.output):
+        return rows
+    return [{key: value for key, value in row.items() if not isinstance(value, dict)} for row in rows]
+
+
 PVECEPH = Program(
     {
         "init": Verb(f"POST {_CEPH}/init"),
@@ -38,7 +47,7 @@ PVECEPH = Program(
         "osd create": Verb(f"POST {_CEPH}/osd", "dev"),
         "osd destroy": Verb(f"DELETE {_CEPH}/osd/{{osdid}}", "osdid"),
         "osd details": Verb(f"GET {_CEPH}/osd/{{osdid}}/metadata", "osdid", is_formatted=True),
-        "pool ls": Verb(f"GET {_CEPH}/pool", is_formatted=True),
+        "pool ls": Verb(f"GET {_CEPH}/pool", is_formatted=True, run=_pools),
         "pool get": Verb(f"GET {_POOL}/status", "name", is_formatted=True),
         "pool create": Verb(f"POST {_CEPH}/pool", "name"),
         "pool set": Verb(f"PUT {_POOL}", "name"),
@@ -46,7 +55,7 @@ PVECEPH = Program(
         "fs create": _create("fs", "name", "cephfs"),
         "fs destroy": Verb(f"DELETE {_CEPH}/fs/{{name}}", "name"),
         "install": Missing("run 'apt install ceph-mon ceph-mgr ceph-osd ceph-mds qemu-block-extra'"),
-        "purge": Missing("destroy the node's daemons, then remove Ceph's packages"),
+        "purge": Missing("see 'Remove Ceph' in the manual's chapter on Ceph"),
     },
     {
         "lspools": "pool ls",

@@ -25,6 +25,8 @@ _COLUMNS = {
     "/cluster/ha/rules": "rule",
     "/cluster/resources": "id type",
     "/nodes": "node status",
+    "/nodes/{node}/ceph/pool": "pool_name size min_size pg_num pg_num_min pg_num_final pg_autoscale_mode target_size "
+    "target_size_ratio crush_rule_name percent_used bytes_used",
     "/nodes/{node}/lxc": "status vmid",
     "/nodes/{node}/qemu": "status vmid",
     "/nodes/{node}/storage": "content storage type",
@@ -72,6 +74,9 @@ def format_result(data: Any, options: Mapping[str, Any], *, path: str = "", is_u
             import yaml
 
             return [yaml.safe_dump(data, explicit_start=True, allow_unicode=True).removesuffix("...\n").rstrip("\n")]
+    if "/ceph/pool" in path:
+        # A pool's size is its number of copies.
+        options = {**options, "human-readable": False}
     has_units = options.get("human-readable", True)
     if isinstance(data, dict):
         rows = [{"key": key, "value": _cell(key, value, has_units)} for key, value in data.items() if value is not None]

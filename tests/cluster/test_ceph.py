@@ -129,7 +129,14 @@ def test_pools_flags_and_file_systems(lab):
     n1.run(["rbd", "create", "--size", "1", "two/image"])
     assert "holds image" in refusal(n1, "ceph pool destroy two --remove-storages")
     n1.run(["rbd", "rm", "two/image"])
+    assert "no pool absent" in refusal(n1, "storage add cold --type rbd pool=absent")
+    kvorum(n1, "storage add cold --type rbd pool=ceph data-pool=two")
+    ceph(n1, "osd pool set two nodelete 1")
+    assert "nodelete" in refusal(n1, "ceph pool destroy two --remove-storages")
+    assert "rbd: cold" in n1.path("/etc/kvorum/storage.cfg").read_text()
+    ceph(n1, "osd pool set two nodelete 0")
     kvorum(n1, "ceph pool destroy two --remove-storages")
+    assert not [one for one in ceph(n1, "auth ls")["auth_dump"] if one["entity"].endswith("-two")]
     assert "two" not in ceph(n1, "osd pool ls") and "two" not in n1.path("/etc/kvorum/storage.cfg").read_text()
 
     kvorum(n1, "ceph flags noscrub=1")

@@ -89,7 +89,8 @@ def diagnosed(hosts):
 def kvorum(host, line):
     """Run a command as the manual gives it, and log its output."""
     note(f"{host.name}: kvorum {line}")
-    done = host.attempt(f"kvorum --timeout 300 {line} 2>&1", timeout_s=WAIT_S)
+    # The set-up waits for several steps, each of which starts many Python programs.
+    done = host.attempt(f"kvorum --timeout 300 {line} 2>&1", timeout_s=2 * WAIT_S)
     note(done.stdout)
     assert done.returncode == 0, done.stdout
     return done.stdout

@@ -4,6 +4,8 @@
 
 from typing import Any
 
+from agent.ceph.lookup import managed
+from agent.context import AgentContext
 from agent.datacenter import storage_config
 from agent.guests.volume_cleanup import run_cleanup
 from agent.services.guest_runtime import GuestRuntime
@@ -18,13 +20,16 @@ from kvorum.v1 import storage_pb2_grpc
 
 
 def register(registry: Registry) -> None:
-    storage_pb2_grpc.add_StorageServiceServicer_to_server(StorageService(registry.guests), registry.server)
+    storage_pb2_grpc.add_StorageServiceServicer_to_server(
+        StorageService(registry.guests, registry.context), registry.server
+    )
     registry.add_loop("storage cleanup", lambda: run_cleanup(registry.guests.host, Environment()))
 
 
 class StorageService(storage_pb2_grpc.StorageServiceServicer):
-    def __init__(self, runtime: GuestRuntime) -> None:
+    def __init__(self, runtime: GuestRuntime, context: AgentContext) -> None:
         self._host = runtime.host
+        self._context = context
 
     async def ListStorages(self, request: pb.ListStoragesRequest, context: Any) -> pb.ListStoragesResponse:
         config, version = await storage_config.load(self._host)
@@ -39,7 +44,13 @@ class StorageService(storage_pb2_grpc.StorageServiceServicer):
 
     async def CreateStorage(self, request: pb.CreateStorageRequest, context: Any) -> pb.CreateStorageResponse:
         name = parse_storage_id(request.storage)
-        section = await storage_config.add_storage(self._host, name, request.type, sorted_options(request.options))
+        options = sorted_options(request.options)
+        is_local_ceph = request.type in ("rbd", "cephfs") and not options.keys() & {"monhost", "username", "keyring"}
+        if is_local_ceph and (ceph := await managed(self._context)):
+            from agent.ceph import pools
+
+            options = await pools.with_login(ceph, name, request.type, options)
+        section = await storage_config.add_storage(self._host, name, request.type, options)
         return pb.CreateStorageResponse(storage=_message(section))
 
     async def UpdateStorage(self, request: pb.UpdateStorageRequest, context: Any) -> pb.UpdateStorageResponse:

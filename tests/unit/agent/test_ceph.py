@@ -12,6 +12,7 @@ from agent.ceph.cluster import Answer
 from agent.ceph.plan import DiskFacts, Existing, HostFacts, make_plan, with_defaults
 from agent.update.plan import Options
 from agent.update.readiness import ClusterFacts, cluster_blockers, reboot_blockers
+from gateway.shell.formats import format_result
 from kvorum.errors import InvalidInput
 from kvorum.v1 import ceph_pb2 as pb
 
@@ -90,6 +91,17 @@ def test_an_edit_changes_only_its_option(seed):
 )
 def test_monitor_addresses(text, found):
     assert conf.endpoints(text) == found
+
+
+def test_default_copies():
+    assert conf.default_copies(PROXMOX) == (3, 2) and conf.default_copies(PROXMOX, 1) == (1, 1)
+    text = "[global]\nosd pool default size = 4\nosd_pool_default_min_size = 3\n"
+    assert conf.default_copies(text) == (4, 3) and conf.default_copies(text, 2) == (2, 2)
+
+
+def test_a_pool_s_size_is_not_shown_in_bytes():
+    options = {"noborder": True, "noheader": True}
+    assert format_result({"size": 3}, options, path="/nodes/{node}/ceph/pool/{name}/status") == ["size 3"]
 
 
 def test_a_ratio_without_a_value_is_valid_json():
