@@ -57,6 +57,9 @@ async def edit(
         edited = _edited(SectionConfig.load(content), name, changes, is_new=is_new).to_bytes()
         before, after = (set(sdn.conflicts(others | sdn.parse(name.kind, text)[0])) for text in (content, edited))
         for key, message in sorted(after - before):
+            if changes is None and (children := sorted(one for one in others if Name.parse(one).parent == str(name))):
+                cause = f"{name.kind} {name} still contains {', '.join(children)}"
+                raise InvalidInput(cause, field=key, remedy="remove its contents first")
             raise InvalidInput(message, field=key)
         return None, edited
 

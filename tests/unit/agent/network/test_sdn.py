@@ -53,7 +53,7 @@ class Files(dict):
         (SUBNET, {"dhcp-dns-server": "fd00::53"}, False, "must be an IPv4 address"),
         ("nat/web/fd00::/48", {"gateway": "fd00::1", "dhcp-range": "fd00::2-fd00::9"}, True, "at least 64 bits"),
         ("nat/web/192.0.2.5/32", {"gateway": "fd00::1"}, True, "must be an IPv4 address"),
-        ("lan", None, False, "needs lan"),
+        ("lan", None, False, "zone lan still contains lan/"),
     ],
 )
 async def test_mistakes_change_nothing(name, changes, is_new, message):
@@ -124,3 +124,20 @@ def test_a_switch_that_is_off_is_kept_and_has_no_effect():
     objects = {"lan": {"type": "vlan", "bridge": "vmbr0"}, "lan/web": vnet}
     assert vnet["vlanaware"] == "0" and not list(sdn.conflicts(objects))
     assert "vlanaware" not in plan.vnets(objects)["web"].settings
+
+
+def test_a_dns_prefix_is_kept_and_reported():
+    subnet = sdn.checked("subnet", {"type": "subnet", "vnet": "web", "dnszoneprefix": "lab.example"})
+    [line] = plan.unserved({"nat": {"type": "simple"}, SUBNET: subnet})
+    assert "dnszoneprefix has no effect" in line
+
+
+def test_a_vlan_aware_vnet_in_a_vlan_zone_needs_a_plain_bridge():
+    settings = {"type": "vnet", "zone": "lan", "tag": "5", "vlanaware": "1"}
+    objects = {"lan": {"type": "vlan", "bridge": "vmbr0"}, "lan/web": settings}
+    assert not list(sdn.conflicts(objects))
+    vnet = plan.vnets(objects)["web"]
+    assert plan.link_commands(vnet, [])[1] == ["vlan add dev ln_web vid 2-4094"]
+    plan.check_zone_bridge(vnet, is_plain=True)
+    with pytest.raises(Refused, match="vmbr0 would drop"):
+        plan.check_zone_bridge(vnet, is_plain=False)
