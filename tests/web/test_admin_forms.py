@@ -234,8 +234,8 @@ def test_notifications_mappings_and_node_notes(ui, api):
         ui.add(("Add target", kind), {"Name": name, **values, "Disabled": True})
         ui.edit(name, {"Comment": "On call"})
         has(notifications.endpoints(kind.lower())(name).get(), comment="On call", disable=1)
-    ui.add("Add matcher", {"Name": "urgent", "Targets": ["to-smtp"], "Severities": ["error"]})
-    ui.edit("urgent", {"Targets": ["to-gotify"], "Severities": ["warning"], "Message types": ["Fencing and recovery"]})
+    ui.add("Add matcher", {"Name": "urgent", "Targets": ["to-smtp"], "Severities": ["Error"]})
+    ui.edit("urgent", {"Targets": ["to-gotify"], "Severities": ["Warning"], "Message types": ["Fencing and recovery"]})
     matcher = notifications.matchers("urgent").get()
     has(matcher, target=["to-smtp", "to-gotify"], **{"match-field": ["exact:type=fencing"]})
     assert ",".join(matcher["match-severity"]) == "error,warning"

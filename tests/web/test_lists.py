@@ -39,6 +39,30 @@ def test_a_list_keeps_its_state_and_selects_ranges(ui, trio):
     assert ui.page.url.endswith("guests?guests.filter=trio&guests.sort=-Guest")
 
 
+def test_back_does_not_select_a_new_guest_with_a_reused_id(ui, api, client, trio):
+    ui.go("datacenter/guests")
+    for vmid in (761, 762):
+        ui.main.get_by_label(f"Select {vmid}").check()
+    ui.go("datacenter/storage")
+    client.tasks.wait(client.guests.delete(762))
+    client.tasks.wait(api.nodes("n1").qemu.post(vmid=762, name="successor"))
+    expect(ui.page.get_by_role("tree")).to_contain_text("successor")
+    ui.page.go_back()
+    expect(ui.main.get_by_label("Select 761")).to_be_checked()
+    expect(ui.main.get_by_label("Select 762")).not_to_be_checked()
+
+
+def test_filter_and_search_match_translations_without_accents(ui, admin, trio):
+    ui.menu(admin.user, "Ελληνικά")
+    expect(ui.page.locator("html")).to_have_attribute("lang", "el")
+    expect(ui.header).to_be_visible()
+    ui.page.goto("/#/datacenter/guests?guests.filter=σταματημενο")
+    expect(ui.row("trio-")).to_have_count(3)
+    ui.page.keyboard.press("Control+k")
+    ui.dialog.get_by_role("combobox").fill("ΧΡΗΣΤΕΣ")
+    expect(ui.dialog.get_by_role("option").first).to_contain_text("Χρήστες")
+
+
 def test_bulk_snapshot_backup_and_delete(ui, api, client, trio):
     vms = api.nodes("n1").qemu
     ui.go("datacenter/guests")
@@ -52,6 +76,7 @@ def test_bulk_snapshot_backup_and_delete(ui, api, client, trio):
 
     vms(762).config.put(protection=1)
     ui.menu("Bulk actions", "Delete")
+    expect(ui.dialog.locator("td.value")).to_contain_text(["Ready", "Will be refused", "Ready"])
     ui.fill({"Enter the number of selected guests to confirm": 3})
     ui.click("Delete", ui.dialog)
     expect(ui.dialog.get_by_role("alert")).to_contain_text("1 guest failed: 762")

@@ -13,6 +13,9 @@ const DECIMAL = new Intl.NumberFormat(language, { maximumFractionDigits: 1, useG
 
 export const compareText = new Intl.Collator(language, { numeric: true }).compare;
 
+/** Return text for matching, without case and accents. Greek capitals have no accents, and users often omit them. */
+export const fold = (text: string) => text.toLowerCase().normalize("NFD").replace(/\p{M}/gu, "").replaceAll("ς", "σ");
+
 export function bytes(value?: number): string {
   if (value === undefined) return "–";
   const power = Math.min(Math.floor(Math.log2(Math.max(value, 1)) / 10), UNITS.length - 1);

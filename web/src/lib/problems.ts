@@ -70,6 +70,7 @@ const WORDING = verbatim<[RegExp, string][]>([
   [/is being fenced/g, "is treated as failed"],
   [/, or disable it with 'kvorum node repository disable'/, ", or disable it under Repositories"],
   [/see 'kvorum node journal --unit (\S+)'/, "see the journal of $1"],
+  [/set protection=0 first/, "switch off Protection on its Options page first"],
   [/cannot be suspended/, "cannot be paused"],
   [/migrate with --with-local-disks to copy them/, "allow local disks to be copied"],
   [/(new token on a member) with 'kvorum cluster token'/, "$1, under Datacenter > Cluster > Add node"],

@@ -53,7 +53,7 @@ export function SearchDialog({ close }: { close: () => void }) {
   const resources = findResources(words);
   const commands = findCommands(words);
   const objects = useObjects(words);
-  const server = useServerMatches(words.join(" "));
+  const server = useServerMatches(query.trim().toLowerCase());
   const more = [...new Map(server.matches)].filter(([guest]) => !resources.includes(guest));
   const isEmpty = resources.length + commands.length + objects.found.length + more.length === 0;
 

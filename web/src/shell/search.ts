@@ -3,9 +3,12 @@
 import { computed } from "@preact/signals";
 import type { LucideIcon } from "lucide-preact";
 import type { Resource } from "@/api";
+import { fold } from "@/lib/format";
 import { t } from "@/lib/i18n";
+import { stateLabel } from "@/lib/states";
 import { pagesFor } from "@/pages/registry";
 import { guests, link, nodes, pools, resourceLink, resourceName, route, storages } from "@/state";
+import { stateOf } from "@/state/health";
 import type { Action } from "@/ui";
 import { actionsOf, pagesOf } from "./resourceActions";
 import { CONTENTS } from "./searchIndex";
@@ -33,14 +36,19 @@ const KEYWORDS: Record<string, string> = {
   [t`Create container`]: t`new ct lxc`,
 };
 
+/** The API's word for the state, and the one that the user sees. */
+const statesOf = (resource: Resource) => (resource.status ? [resource.status, stateLabel(stateOf(resource))] : []);
+
 const index = computed(() =>
   [...nodes.value, ...guests.value, ...storages.value, ...pools.value].map((resource) => ({
     resource,
-    text: ` ${[resourceName(resource), resource.node, resource.tags, resource.pool, resource.status].join(" ")} `.toLowerCase(),
+    text: fold(
+      ` ${[resourceName(resource), resource.node, resource.tags, resource.pool, ...statesOf(resource)].join(" ")} `,
+    ),
   })),
 );
 
-export const wordsOf = (query: string) => query.toLowerCase().split(/\s+/).filter(Boolean);
+export const wordsOf = (query: string) => fold(query).split(/\s+/).filter(Boolean);
 
 /** Find the resources that contain every word. Whole-word matches come first. */
 export function findResources(words: string[]): Resource[] {
@@ -53,7 +61,7 @@ export function findResources(words: string[]): Resource[] {
 
 /** Return true if each word starts a word of the texts. */
 function startsWords(words: string[], ...texts: (string | undefined)[]): boolean {
-  const text = ` ${texts.join(" ")}`.toLowerCase();
+  const text = fold(` ${texts.join(" ")}`);
   return words.every((word) => text.includes(` ${word}`));
 }
 

@@ -1,6 +1,7 @@
 /** Finds users, jobs, rules and the other objects that are not in the inventory. */
 import { useRef } from "preact/hooks";
 import { get, useQuery } from "@/api";
+import { fold } from "@/lib/format";
 import type { Values } from "@/ui";
 import { pagesOf } from "./resourceActions";
 import { type Command, MAX_RESULTS } from "./search";
@@ -19,10 +20,7 @@ async function loadObjects(): Promise<(Command & { text: string })[]> {
       subject: page.title,
       icon: page.icon,
       href: `${page.href}?${new URLSearchParams({ row: String(item[key]) })}`,
-      text: [key, ...DETAILS]
-        .map((name) => item[name])
-        .join(" ")
-        .toLowerCase(),
+      text: fold([key, ...DETAILS].map((name) => item[name]).join(" ")),
     }));
   });
   return (await Promise.all(lists)).flat();

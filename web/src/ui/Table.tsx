@@ -97,7 +97,8 @@ export function Table<T>({
   const [filter, setFilter] = useLinkState(title, "filter");
   // The title of a column, after a minus sign for descending order.
   const [sort, setSort] = useLinkState(title, "sort");
-  const { checked, select, toggle } = useSelection(title, bulk && rowKey && query.data?.map(rowKey));
+  const names = bulk && rowKey && query.data?.map((row) => [rowKey(row), cellValue(columns[0], row)] as const);
+  const { checked, select, toggle } = useSelection(title, names && new Map(names));
   const [toggledGroups, setToggledGroups] = useState<string[]>([]);
   const wanted = useContext(InPage) && linkParams.value.get("row");
   const scroller = useRef<HTMLDivElement>(null);

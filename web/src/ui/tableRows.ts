@@ -1,6 +1,6 @@
 /** Filtering, sorting and grouping of a table's rows. */
 import type { ComponentChildren } from "preact";
-import { compareText, dateTime } from "@/lib/format";
+import { compareText, dateTime, fold } from "@/lib/format";
 
 export interface Column<T> {
   title: string;
@@ -35,8 +35,8 @@ function compare(a: unknown, b: unknown): number {
 }
 
 export function filterRows<T>(rows: T[], columns: Column<T>[], filter: string, grouping?: Grouping<T>): T[] {
-  const needle = filter.trim().toLowerCase();
-  const has = (text: unknown) => String(text).toLowerCase().includes(needle);
+  const needle = fold(filter.trim());
+  const has = (text: unknown) => fold(String(text)).includes(needle);
   const text = (column: Column<T>, row: T) =>
     column.time ? dateTime(Number(cellValue(column, row))) : cellValue(column, row);
   return rows.filter(

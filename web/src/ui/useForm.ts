@@ -63,7 +63,7 @@ function afterChange(fields: Field[], old: Values, field: Field, value: unknown,
 }
 
 function doneText<Response>({ done, onDone, title, submitLabel }: Form<Response>): string | false {
-  return done ?? (!onDone && `${title}: ${submitLabel ? "done" : "saved"}`);
+  return done ?? (!onDone && (submitLabel ? t`${title}: done` : t`${title}: saved`));
 }
 
 /** Routes that write the cluster's configuration. Those below `/cluster/config` include the ways to regain a quorum. */

@@ -14,20 +14,30 @@ export function useLinkState(title: string | undefined, name: string): [string, 
   return [linkParams.value.get(key) ?? "", (value) => setLinkParam(key, value)];
 }
 
-/** The checked rows. The browser's history keeps them for the way back, because thousands would not fit in a link. */
-export function useSelection(title: string | undefined, existing: unknown[] | undefined) {
-  const name = useContext(InPage) && `selected.${title}`;
-  const [checked, setChecked] = useState(() => new Set<unknown>(name ? history.state?.[name] : []));
+/**
+ * The checked rows. The browser's history keeps them for the way back, because thousands would not fit in a link.
+ * `existing` has each row's name by its key. A key that has another name by then, such as a reused ID, is not restored.
+ */
+export function useSelection(title: string | undefined, existing: Map<unknown, unknown> | undefined) {
+  const name = useContext(InPage) && `selection.${title}`;
+  const [checked, setChecked] = useState(() => {
+    const stored: [unknown, unknown][] = (name && history.state?.[name]) || [];
+    return new Set(stored.filter(([key, label]) => existing?.get(key) === label).map(([key]) => key));
+  });
   const anchor = useRef<unknown>();
 
   function select(keys: Iterable<unknown>) {
     setChecked(new Set(keys));
-    if (name) remember(name, [...keys]);
+    if (name)
+      remember(
+        name,
+        [...keys].map((key) => [key, existing?.get(key)]),
+      );
   }
 
   // A new row with the key of a removed one, such as a guest with a reused ID, must not start out checked.
   useLayoutEffect(() => {
-    const kept = checked.size ? existing?.filter((key) => checked.has(key)) : undefined;
+    const kept = existing && [...checked].filter((key) => existing.has(key));
     if (kept && kept.length < checked.size) select(kept);
   });
 

@@ -159,7 +159,7 @@ const MATCHER_FIELDS: Field[] = [
     name: "match-severity",
     label: t`Severities`,
     type: "multiselect",
-    options: ["info", "notice", "warning", "error"],
+    options: labelled({ info: t`Info`, notice: t`Notice`, warning: t`Warning`, error: t`Error` }),
   },
   {
     name: "types",

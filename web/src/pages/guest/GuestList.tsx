@@ -2,6 +2,7 @@ import { Columns3 } from "lucide-preact";
 import { type Guest, type Row, useApi } from "@/api";
 import { ago, bytes, dateTime, duration } from "@/lib/format";
 import { t } from "@/lib/i18n";
+import { stateLabel } from "@/lib/states";
 import { guests, onlineNodes, resourceName } from "@/state";
 import { useAddresses } from "@/state/addresses";
 import { stateOf } from "@/state/health";
@@ -35,7 +36,11 @@ function allColumns(
 ): (Column<Guest> & { optional?: boolean })[] {
   return [
     { title: t`Guest`, value: resourceName, render: (guest) => <ResourceLink resource={guest} /> },
-    { title: t`Status`, value: stateOf, render: (guest) => <ResourceStatus resource={guest} compact /> },
+    {
+      title: t`Status`,
+      value: (guest) => stateLabel(stateOf(guest)),
+      render: (guest) => <ResourceStatus resource={guest} compact />,
+    },
     { title: t`Node`, value: "node" },
     { ...IP, value: ({ vmid }) => addresses?.get(vmid)?.join(", ") },
     { title: "CPU", value: "cpu", wideOnly: true, render: (guest) => <Usage used={whileRunning(guest, guest.cpu)} /> },
@@ -50,7 +55,7 @@ function allColumns(
     { title: t`Uptime`, value: "uptime", wideOnly: true, render: (guest) => duration(guest.uptime || undefined) },
     {
       title: "HA",
-      value: "hastate",
+      value: ({ hastate }) => hastate && stateLabel(hastate),
       optional: true,
       secondary: true,
       render: ({ hastate }) => hastate && <Status value={hastate} />,

@@ -1,7 +1,7 @@
 /** Actions on several guests at once. */
 
 import { computed, signal } from "@preact/signals";
-import { type ApiRequest, del, errorText, type Guest, post, put, send, url } from "@/api";
+import { type ApiRequest, del, errorText, type Guest, post, put, refusalOf, send, url, useQuery } from "@/api";
 import { cliCommand } from "@/lib/cli";
 import { sentences, splitList } from "@/lib/format";
 import { c, msgid, plural, t } from "@/lib/i18n";
@@ -146,8 +146,20 @@ function Outcome({ result: { state, error, upid } }: { result: Result }) {
         </button>
       ) : (
         badge
-      )}
+      )}{" "}
       {error && <Problem text={error} />}
+    </>
+  );
+}
+
+/** Says whether the server would refuse a removal. */
+function Forecast({ request }: { request: ApiRequest }) {
+  const { data } = useQuery(request.path, async () => (await refusalOf(request)) ?? "", { live: false });
+  if (data === undefined) return <span aria-busy="true">{t`Checking…`}</span>;
+  if (!data) return <>{t`Ready`}</>;
+  return (
+    <>
+      <Badge tone="warning">{t`Will be refused`}</Badge> <Problem text={data} />
     </>
   );
 }
@@ -225,7 +237,9 @@ function openBulk({ label, warning, fields, request, obstacle: ownObstacle = loc
   function renderResult(guest: Guest, values: Values) {
     if (results.value[guest.vmid]) return <Outcome result={results.value[guest.vmid]} />;
     const planned = plan(guest, values);
-    return typeof planned === "string" ? t`Skipped: ${planned}` : planned ? t`Ready` : t`Nothing to do`;
+    if (!planned) return t`Nothing to do`;
+    if (typeof planned === "string") return t`Skipped: ${planned}`;
+    return planned.method === "DELETE" ? <Forecast request={planned} /> : t`Ready`;
   }
 
   return openForm({

@@ -1,7 +1,7 @@
 /** Dialogs that clone, convert and delete a guest. */
 
 import { del, type Guest, get, post } from "@/api";
-import { ago } from "@/lib/format";
+import { relativeTime } from "@/lib/format";
 import { t } from "@/lib/i18n";
 import { backupPlaces, useBackups } from "@/pages/backup/sources";
 import { guestLabel, guestPath, guests, link, navigate } from "@/state";
@@ -10,7 +10,7 @@ import { loadConfig, parseOption } from "./config";
 import { sizeBytes } from "./describe";
 import { formatField } from "./diskFields";
 import { defaultPool, NEW_VMID, POOL, storageField } from "./fields";
-import { confirmId, deletedDisk, Losses, loadLosses, protection, snapshotNames, volumeKeys } from "./losses";
+import { confirmId, deletedDisk, Losses, loadLosses, snapshotNames, volumeKeys } from "./losses";
 import { assigned, QuotaLeft } from "./QuotaLeft";
 import { withRules } from "./rules";
 
@@ -107,7 +107,8 @@ function LastBackup({ guest }: { guest: Guest }) {
   const last = data.backups.find(
     (backup) => !backup["deleted-guest"] && /vzdump-qemu-|:backup\/vm\//.test(backup.volid) === (guest.type === "qemu"),
   );
-  if (last) return <p>{t`Backups are kept. The last one was made ${ago(last.ctime ?? 0)}.`}</p>;
+  if (last)
+    return <p>{t`Backups are kept. The last one was made ${relativeTime((last.ctime ?? 0) - Date.now() / 1000)}.`}</p>;
   return (
     <p>{data.gaps.length ? t`No backup was found, but some storages cannot be read.` : t`No backup was found.`}</p>
   );
@@ -128,7 +129,7 @@ export async function destroy(guest: Guest) {
         <UsedBy kind="guest" id={String(guest.vmid)} />
       </>
     ),
-    blocked: () => gone() || protection(config),
+    blocked: gone,
     fields: [
       confirmId(() => guest.vmid),
       { name: "purge", label: t`Also remove it from HA`, type: "checkbox", default: 1 },

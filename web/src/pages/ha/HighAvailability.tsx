@@ -109,7 +109,7 @@ function Resources({ status }: { status?: HaStatus }) {
       ]}
       columns={[
         { title: t`Guest`, value: "sid", render: renderGuest },
-        { title: t`State`, value: state, render: (row) => <Status value={state(row)} /> },
+        { title: t`State`, value: (row) => stateLabel(state(row)), render: (row) => <Status value={state(row)} /> },
         { title: t`Node`, value: ({ sid }) => nodeName(live.get(sid)?.node ?? "") },
         { title: t`Requested`, value: (row) => stateLabel(row.state), secondary: true },
         {
