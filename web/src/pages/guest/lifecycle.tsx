@@ -134,7 +134,8 @@ export async function destroy(guest: Guest) {
       confirmId(() => guest.vmid),
       { name: "purge", label: t`Also remove it from HA`, type: "checkbox", default: 1 },
     ],
-    request: ({ purge }) => del(guestPath(guest), { purge }),
+    // The guest may have moved to another node meanwhile.
+    request: ({ purge }) => del(guestPath(guests.value.find(({ id }) => id === guest.id) ?? guest), { purge }),
     onDone: () => navigate(link("datacenter", "guests")),
   });
 }
