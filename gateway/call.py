@@ -25,6 +25,15 @@ class Call:
     # Returns True once the client has disconnected.
     is_gone: Callable[[], bool] = lambda: False
     cookies: Mapping[str, str] = field(default_factory=dict)
+    user_agent: str = ""
+
+    @property
+    def omits_defaults(self) -> bool:
+        """True if an object's unset fields must be absent, as in Proxmox VE. Released versions promise them to others.
+
+        The bpg Terraform provider fails on them, and sends only Go's default User-Agent.
+        """
+        return self.user_agent.startswith("Go-http-client/")
 
     def has(self, name: str) -> bool:
         return name in self.parameters

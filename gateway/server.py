@@ -254,7 +254,10 @@ class Gateway:
         pairs = decode_pairs(query) + await read_pairs(request, limit)
         given = merge(route.parameters, pairs)
         parameters = check(given, operation.parameters, is_open=operation.is_open)
-        return Call(parameters, agent, is_gone=lambda: request.transport is None, cookies=request.cookies)
+        name = request.headers.get("User-Agent", "")
+        return Call(
+            parameters, agent, is_gone=lambda: request.transport is None, cookies=request.cookies, user_agent=name
+        )
 
     async def _refusal(self, problem: ApiError, form: ResponseFormat) -> EncodedResponse:
         if problem.status == 401 and self._refusals < DELAYED_FAILURES_MAX:

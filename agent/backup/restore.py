@@ -131,7 +131,7 @@ async def restore_guest(
         config = outcome.config if outcome else config
         await scratch.aclose()
         if new:
-            await new.complete(handle, config)
+            await new.complete(handle, config, has_own_rules=spec.with_firewall and bool(contents.firewall))
             await continue_from_backup(context, spec.vmid, spec.archive)
         elif old:
             await _replace(context, handle, old, config, plan, stored=await context.own(spec.vmid) if late else old)

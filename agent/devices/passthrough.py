@@ -36,7 +36,8 @@ async def load_mappings(store: Any) -> Mappings:
 
 def mapped_on(known: Mappings, node: str) -> set[str]:
     """Return the usable mappings that have an entry for a node, such as `pci/NAME`."""
-    return {f"{kind}/{m.name}" for kind in known for m in known[kind].values() if not m.errors and m.on_node(node)}
+    usable = ((kind, one) for kind in known for one in known[kind].values() if not one.errors and not one.mdev)
+    return {f"{kind}/{one.name}" for kind, one in usable if one.on_node(node)}
 
 
 async def resolve(
@@ -138,5 +139,10 @@ def _entries(kind: str, key: str, options: Mapping[str, str], known: Mappings, n
     if mapping is None or not mapping.on_node(node):
         raise Refused(
             f"{key}: mapping '{options['mapping']}' has no device on {node}", remedy="see 'kvorum mapping set'"
+        )
+    if mapping.mdev:
+        raise Refused(
+            f"{key}: mapping '{mapping.name}' is for mediated devices, which are not supported",
+            remedy="remove mdev from the mapping to pass the whole device through",
         )
     return mapping.on_node(node)

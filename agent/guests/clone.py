@@ -154,16 +154,17 @@ async def clone_guest(
         if "rootfs" in volumes and config.get("ostype") != "unmanaged":
             async with mounted(storages, volumes["rootfs"]) as root:
                 await asyncio.to_thread(reset_identity, RootTree(root, *host_ids(config, IdMap())))
-        await _copy_firewall(context, handle, file.vmid, new.vmid)
-        await new.complete(handle, config)
+        has_rules = await _copy_firewall(context, handle, file.vmid, new.vmid)
+        await new.complete(handle, config, has_own_rules=has_rules)
 
 
-async def _copy_firewall(context: OperationContext, handle: TaskHandle, source: Vmid, target: Vmid) -> None:
+async def _copy_firewall(context: OperationContext, handle: TaskHandle, source: Vmid, target: Vmid) -> bool:
     content, version = await store_edit.load(context.store, f"firewall/{source}.fw", linearizable=True)
     if version:
         step = UndoStep(kind=REMOVE_CLONED_FIREWALL, arguments={"vmid": str(target)})
         handle.undo(lambda: remove_cloned_firewall(context, step.arguments), step)
         await context.store.write(f"firewall/{target}.fw", content, reason=f"clone guest {source}")
+    return bool(version)
 
 
 async def remove_cloned_firewall(context: OperationContext, arguments: Mapping[str, str]) -> None:

@@ -60,6 +60,8 @@ async def local_facts(
         bus, _, name = subject.partition("/")
         if bus == "dir" and (problem := await asyncio.to_thread(problem_on, known[bus][name], context.node())):
             problems[subject] = problem
+    for subject in used & {f"pci/{one.name}" for one in known.get("pci", {}).values() if one.mdev}:
+        problems[subject] = "it is for mediated devices, which are not supported"
     usable = mappings - problems.keys()
     return NodeFacts(context.node(), states, volumes, bridges, paths, usable, mapping_problems=problems)
 
@@ -76,7 +78,7 @@ async def check_resources(
 ) -> list[str]:
     """Check what new settings refer to, and return warnings. Raises InvalidInput.
 
-    A missing bridge or host path is only a warning, since it can be set up before the guest starts.
+    A missing bridge, host path or directory mapping is only a warning, since it can be set up before the guest starts.
     """
     config = GuestConfig.of({key: value for key, value in settings.items() if key != "description"})
     for number, value in config.numbered("mp").items():
@@ -88,7 +90,15 @@ async def check_resources(
             remedy = f"recover it first: kvorum volume trash recover {entry}"
             raise InvalidInput(f"{key}: {volume} is in the trash", field=key, remedy=remedy)
     obstacles = preflight(kind, config, await local_facts(context, kind, config))
-    if errors := [one for one in obstacles if will_start or one.kind not in ("bridge", "path", "template")]:
+    errors = [
+        one
+        for one in obstacles
+        if will_start
+        or not (
+            one.kind in ("bridge", "path", "template") or (one.kind == "mapping" and one.key.startswith("virtiofs"))
+        )
+    ]
+    if errors:
         raise InvalidInput("; ".join(map(str, errors)), field=errors[0].key)
     for spec in plan_volumes(settings, kind):
         if spec.size_bytes:

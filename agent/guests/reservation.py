@@ -10,6 +10,7 @@ from kvorum.config import GuestConfig
 from kvorum.errors import AlreadyExists, NotFound, QuotaExceeded
 from kvorum.ids import Vmid
 
+from . import early_rules
 from .context import OperationContext
 from .inventory import GuestFile, GuestKind, guest_path
 
@@ -34,6 +35,7 @@ class Reservation:
         self._host, self._kind, self._on_reserved = context, kind, on_reserved
         self._done = asyncio.Event()
         self._conflict: AlreadyExists | QuotaExceeded | None = None
+        self._has_early_rules = False
 
     async def check(self) -> None:
         """Raise AlreadyExists if the ID is taken."""
@@ -68,6 +70,7 @@ class Reservation:
             handle.undo(lambda: remove_reserved(host, path), UndoStep(kind=REMOVE_CONFIG, arguments={"path": path}))
             content = config.set("lock", "create").to_bytes()
             await host.quotas.write_all({path: (content, 0)}, reason="create guest")
+            self._has_early_rules = await early_rules.exist(host.store, self.vmid)
             if self._on_reserved is not None:
                 await self._on_reserved(handle)
         except AlreadyExists as error:
@@ -81,8 +84,16 @@ class Reservation:
         finally:
             self._done.set()
 
-    async def complete(self, handle: TaskHandle, config: GuestConfig) -> GuestFile:
-        """Replace the placeholder with the final config and commit the task."""
+    async def complete(self, handle: TaskHandle, config: GuestConfig, *, has_own_rules: bool = False) -> GuestFile:
+        """Replace the placeholder with the final config and commit the task.
+
+        `has_own_rules` says that the task has replaced any firewall settings that the ID had before.
+        """
+        if self._has_early_rules and not has_own_rules:
+            handle.warn(
+                f"firewall/{self.vmid}.fw is older than this guest and applies to it; "
+                f"check it with 'kvorum firewall show {self.vmid}'"
+            )
         placeholder = await self._host.inventory.at(self._path, linearizable=True)
         file = await irreversibly(self._host.rewrite(placeholder, config, reason="create guest"))
         handle.commit()

@@ -161,7 +161,7 @@ async def _recreate(
         handle.undo(partial(remove_rules, context, arguments), UndoStep(kind=REMOVE_RULES, arguments=arguments))
         rules = guest.firewall.encode("latin-1")
         await context.store.write(_rules_path(reservation.vmid), rules, parents=True, reason="recover from the trash")
-    await reservation.complete(handle, config)
+    await reservation.complete(handle, config, has_own_rules=bool(guest.firewall))
 
 
 def recovered_config(

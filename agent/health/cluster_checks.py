@@ -16,6 +16,7 @@ from agent.context import AgentContext
 from agent.doctor import config_files
 from agent.firewall import rollbacks
 from agent.firewall.compiler import check_references
+from agent.guests import early_rules
 from agent.guests.context import OperationContext
 from agent.guests.inventory import parse_guest_path
 from agent.ha.admission import reserve_of
@@ -231,20 +232,38 @@ def _assess_ha(snapshot: HaSnapshot) -> tuple[list[Finding], Mapping[str, int]]:
     return findings, {"ha_guests": len(sids), "ha_blocked_guests": len(blocked)}
 
 
-class FirewallRollbackCheck(Check):
+class FirewallCheck(Check):
+    """Reports rolled-back changes, and settings for guests that do not exist."""
+
     name = "firewall"
 
     def __init__(self, host: OperationContext) -> None:
         super().__init__()
         self._host = host
+        self._unused: list[Scope] = []
 
     def on_path(self, path: str) -> None:
-        if path == rollbacks.PATH or Scope.of_path(path):
+        if (
+            path == rollbacks.PATH
+            or Scope.of_path(path)
+            or any(path.endswith(f"/{one.id}.conf") for one in self._unused)
+        ):
             self.wake.set()
 
     async def run(self, previous: Sequence[Finding]) -> Result:
         found = await rollbacks.rolled_back(self._host.store)
-        return Result([cluster_rules.of_firewall_rollback(scope, time_s) for scope, time_s in found.items()])
+        findings = [cluster_rules.of_firewall_rollback(scope, time_s) for scope, time_s in found.items()]
+        try:
+            entries = await self._host.store.list("firewall")
+        except NotFound:
+            return Result(findings)
+        scopes = [scope for one in entries if (scope := Scope.of_path(one.path)) and scope.level == "guest"]
+        used = {str(file.vmid) for file in await self._host.inventory.all()} if scopes else set()
+        self._unused = [scope for scope in scopes if scope.id not in used]
+        for scope in self._unused:
+            if early_rules.has_settings((await load(self._host.store, scope.path))[0]):
+                findings.append(cluster_rules.of_firewall_without_guest(scope))
+        return Result(findings)
 
 
 class ConfigCheck(Check):

@@ -121,5 +121,11 @@ def of_firewall_rollback(scope: Scope, time_s: float) -> Finding:
     )
 
 
+def of_firewall_without_guest(scope: Scope) -> Finding:
+    cause = f"There is no guest {scope.id}, but {scope.path} has settings. The next guest with this ID gets them."
+    remedy = f"Create the guest, or remove the settings: see 'kvorum firewall show {scope.id}'."
+    return Finding("firewall-without-guest", scope.name, Severity.warning, _object_of(scope), cause, remedy)
+
+
 def _object_of(scope: Scope) -> str:
     return CLUSTER if scope.level == "vnet" else scope.name

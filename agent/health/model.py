@@ -71,6 +71,7 @@ TITLES = {
     "dangling-reference": "Reference to a missing object",
     "firewall-error": "Firewall rule error",
     "firewall-rolled-back": "Firewall change rolled back",
+    "firewall-without-guest": "Firewall settings without a guest",
     "network-rolled-back": "Network change rolled back",
     "certificate-expiring": "Certificate expiring",
     "reboot-required": "Reboot required",

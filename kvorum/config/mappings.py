@@ -41,6 +41,7 @@ class DeviceMapping:
     description: str = ""
     problems: list[Problem] = field(default_factory=list)
     lines: list[Line] = field(default_factory=list)
+    mdev: bool = False
 
     @property
     def errors(self) -> list[Problem]:
@@ -86,9 +87,13 @@ def check(content: bytes, path: str) -> list[Problem]:
     return [problem for block in _blocks(kind, content) for problem in block.problems]
 
 
-def with_mapping(kind: str, content: bytes, name: str, entries: Sequence[str], description: str) -> bytes:
+def with_mapping(
+    kind: str, content: bytes, name: str, entries: Sequence[str], description: str, *, mdev: bool = False
+) -> bytes:
     """Return the file with one mapping added or replaced, or removed if `entries` is empty."""
     acl_path(kind, name)
+    if mdev and kind != "pci":
+        raise InvalidInput("only a PCI mapping can have mediated devices", field="mdev")
     for entry in entries:
         check_entry(kind, entry)
     nodes = Counter(parse_properties(entry)["node"] for entry in entries)
@@ -102,6 +107,7 @@ def with_mapping(kind: str, content: bytes, name: str, entries: Sequence[str], d
     lines = [text, ""] if text else []
     if entries:
         lines += [name, *([f"\tdescription {quote(description, safe=' ')}"] if description else [])]
+        lines += ["\tmdev 1"] if mdev else []
         lines += [*(f"\tmap {entry}" for entry in entries), ""]
     return encode("\n".join(lines))
 
@@ -141,7 +147,7 @@ def _read_setting(kind: str, block: DeviceMapping, key: str, value: str, line: L
     elif key == "description":
         block.description = unquote(value)
     elif value != "0":
-        block.problems.append(
-            Problem(file_path(kind), line.number, f"{key} is not supported", block.name, key != "mdev")
-        )
+        block.mdev |= key == "mdev"
+        is_warning = kind == "pci" or key != "mdev"
+        block.problems.append(Problem(file_path(kind), line.number, f"{key} is not supported", block.name, is_warning))
     return ""

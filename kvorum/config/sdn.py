@@ -29,7 +29,7 @@ KEYS = {
     "vlan": (*_ZONE, "bridge"),
     "vxlan": (*_ZONE, "peers", "vxlan-port"),
     "vnet": ("zone", "tag", "alias", "vlanaware", "isolate-ports"),
-    "subnet": ("vnet", "gateway", "snat", "dhcp-range", "dhcp-dns-server"),
+    "subnet": ("vnet", "gateway", "snat", "dhcp-range", "dhcp-dns-server", "dnszoneprefix"),
 }
 _REQUIRED = {"vlan": "bridge", "vxlan": "peers", "vnet": "zone", "subnet": "vnet"}
 _RANGES = {"mtu": (576, 65520), "vxlan-port": (1, 65535), "tag": (1, (1 << 24) - 1)}
@@ -40,6 +40,7 @@ _PATTERNS = {
     "dhcp": ("dnsmasq", "dnsmasq"),
     "bridge": (r"[A-Za-z][A-Za-z0-9_.-]{1,14}", "a bridge such as vmbr0"),
     "nodes": (r"[A-Za-z0-9,; -]+", "node names separated by commas"),
+    "dnszoneprefix": (r"[A-Za-z0-9][A-Za-z0-9.-]{0,252}", "a DNS name"),
     "alias": (r"[^\x00-\x1f]{1,256}", "one line of up to 256 characters"),
 }
 
@@ -213,8 +214,8 @@ def conflicts(objects: Objects) -> Iterator[tuple[str, str]]:
             tag = settings.get("tag", "")
             if bool(tag) == (zone["type"] == "simple"):
                 yield "tag", f"{name}: a vnet in a {zone['type']} zone {'has no' if tag else 'needs a'} tag"
-            elif zone["type"] == "vlan" and (int(tag) > VLAN_MAX or settings.get("vlanaware") == "1"):
-                yield "tag", f"{name}: in a vlan zone, the tag is at most {VLAN_MAX} and vlanaware is not supported"
+            elif zone["type"] == "vlan" and int(tag) > VLAN_MAX:
+                yield "tag", f"{name}: in a vlan zone, the tag is at most {VLAN_MAX}"
             elif tag and (owner := tags.setdefault((zone.get("bridge", ""), tag), text)) != text:
                 yield "tag", f"{name} and {owner} both use tag {tag}"
         elif len({":" in peer for peer in split(settings.get("peers", ""))}) > 1:

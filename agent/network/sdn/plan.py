@@ -120,6 +120,18 @@ def link_commands(
     return [*ip, f"link set dev {link} master {name} up"], bridge
 
 
+def check_zone_bridge(vnet: Vnet, *, is_plain: bool) -> None:
+    """Refuse a VLAN-aware vnet in a vlan zone unless the zone's bridge is a Linux bridge without VLAN filtering.
+
+    Only there does a VLAN interface add the vnet's tag in front of a guest's own.
+    """
+    if "vlanaware" in vnet.settings and not is_plain:
+        raise Refused(
+            f"{vnet.zone['bridge']} would drop the tagged frames of a VLAN-aware vnet",
+            remedy="give the zone a Linux bridge that is not VLAN-aware, or remove vlanaware",
+        )
+
+
 def _require_unused(cidr: str, gateway: str, host_addresses: Collection[str], routers: Collection[str]) -> None:
     """Refuse a subnet whose route or gateway would take traffic from the node's other interfaces."""
     network, own = ip_network(cidr), [ip_interface(one) for one in host_addresses]
@@ -193,8 +205,9 @@ def dnsmasq_config(vnet: Vnet, hosts: Iterable[tuple[str, str]]) -> str:
 
 
 def unserved(objects: Objects) -> list[str]:
-    """Name the subnets that have DHCP settings although their zone runs no DHCP server."""
-    return [
+    """Name the subnets whose DNS or DHCP settings have no effect."""
+    prefixed = [name for name, settings in objects.items() if "dnszoneprefix" in settings]
+    return [f"{name}: dnszoneprefix has no effect, because there are no DNS plugins" for name in prefixed] + [
         f"{name}: no DHCP server uses {' and '.join(keys)}; set dhcp=dnsmasq in the zone"
         for name, settings in objects.items()
         if (keys := sorted(settings.keys() & {"dhcp-range", "dhcp-dns-server"}))

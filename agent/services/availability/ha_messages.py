@@ -30,6 +30,8 @@ _REQUESTS = {
 }
 _NODE_AFFINITY, _RESOURCE_AFFINITY, _START_ORDER = "node-affinity", "resource-affinity", "start-order"
 
+_DEFAULTED = ("max_restart", "max_relocate", "failback")
+
 MAX_LOSSES = 20
 
 # Resources
@@ -51,6 +53,7 @@ def resource_message(section: Section, service: Service | None, place: str, now:
         max_restart=_number(section, "max_restart"),
         max_relocate=_number(section, "max_relocate"),
         priority=_number(section, "priority", 0),
+        defaults=[key for key in _DEFAULTED if key not in section],
         retry_in_seconds=-1.0,
         waits_at_most_seconds=-1.0,
     )
@@ -89,13 +92,19 @@ def entries_of(resource: pb.HaResource) -> dict[str, str]:
 
 def resource_edit(resource: pb.HaResource) -> ha_resources.Edit:
     """Return an edit that updates only the fields set in the message."""
+    reset = [key for key in _DEFAULTED if key in resource.defaults and _is_default(resource, key)]
     return ha_resources.updated(
         resource.sid,
         state=request_of(resource),
         comment=resource.comment if resource.HasField("comment") else None,
-        more=entries_of(resource),
-        delete=("group",) if resource.HasField("group") and not resource.group else (),
+        more={key: value for key, value in entries_of(resource).items() if key not in reset},
+        delete=[*reset, "group"] if resource.HasField("group") and not resource.group else reset,
     )
+
+
+def _is_default(resource: pb.HaResource, key: str) -> bool:
+    # A client that reads, changes and writes a resource sends the old `defaults` with its new value.
+    return not resource.HasField(key) or int(getattr(resource, key)) == 1  # type: ignore[arg-type]
 
 
 # Status

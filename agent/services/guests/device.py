@@ -48,14 +48,18 @@ class DeviceService(device_pb2_grpc.DeviceServiceServicer):
         for name, one in sorted(mappings.load(kind, content).items()):
             problems = list(map(str, one.problems))
             problems += await asyncio.to_thread(_mismatches, kind, one, node, devices) if node else []
-            found.mappings.add(kind=kind, id=name, map=one.entries, description=one.description, problems=problems)
+            found.mappings.add(
+                kind=kind, id=name, map=one.entries, description=one.description, problems=problems, mdev=one.mdev
+            )
         return found
 
     async def CreateMapping(self, request: pb.CreateMappingRequest, context: Any) -> pb.CreateMappingResponse:
         def create(content: bytes) -> tuple[None, bytes]:
             if request.id in mappings.load(request.kind, content):
                 raise AlreadyExists(f"{request.kind} mapping '{request.id}' already exists")
-            return None, mappings.with_mapping(request.kind, content, request.id, request.map, request.description)
+            return None, mappings.with_mapping(
+                request.kind, content, request.id, request.map, request.description, mdev=request.mdev
+            )
 
         check_comment(request.description, field="description")
         if not request.map:
@@ -70,8 +74,9 @@ class DeviceService(device_pb2_grpc.DeviceServiceServicer):
                 raise InvalidInput(f"mapping '{request.id}' has invalid entries", field="map", remedy="replace them")
             description = request.description if request.HasField("description") else old.description
             check_comment(description, old.description, field="description")
+            mdev = request.mdev if request.HasField("mdev") else old.mdev and request.kind == "pci"
             return None, mappings.with_mapping(
-                request.kind, content, request.id, request.map or old.entries, description
+                request.kind, content, request.id, request.map or old.entries, description, mdev=mdev
             )
 
         path = mappings.file_path(request.kind)

@@ -57,7 +57,7 @@ def register(registry: Registry) -> None:
         cluster_checks.StoredBackupCheck(host),
         cluster_checks.HaCheck(context),
         cluster_checks.ConfigCheck(host),
-        cluster_checks.FirewallRollbackCheck(host),
+        cluster_checks.FirewallCheck(host),
     ]
     notify = Dispatcher(NotificationWatcher(registry.core, registry.events).load).notify
     registry.add_loop("health", partial(monitor.run, notify))

@@ -51,7 +51,7 @@ class FirewallService(firewall_pb2_grpc.FirewallServiceServicer):
 
     async def GetFirewall(self, request: pb.GetFirewallRequest, context: Any) -> pb.GetFirewallResponse:
         scope = Scope.parse(request.name)
-        await self._node_of(scope)
+        await self._check_scope(scope)
         content, version = await load(self._store, scope.path)
         cluster, _ = await self._cluster_file()
         names = [entry.fields["name"] for entry in cluster.entries("aliases")] + [
@@ -67,7 +67,7 @@ class FirewallService(firewall_pb2_grpc.FirewallServiceServicer):
 
     async def UpdateFirewall(self, request: pb.UpdateFirewallRequest, context: Any) -> pb.UpdateFirewallResponse:
         scope = Scope.parse(request.name)
-        await self._node_of(scope)
+        notes = await self._check_scope(scope, request.rollback_seconds)
         warnings = await files.replace_file(
             self._store,
             scope,
@@ -76,7 +76,7 @@ class FirewallService(firewall_pb2_grpc.FirewallServiceServicer):
             rollback_s=request.rollback_seconds,
             dry_run=request.validate_only,
         )
-        return pb.UpdateFirewallResponse(warnings=await self._applied(warnings))
+        return pb.UpdateFirewallResponse(warnings=await self._applied(notes + warnings))
 
     async def CreateFirewallEntry(self, request: pb.CreateFirewallEntryRequest, context: Any) -> Any:
         arguments = request.fields, _optional(request, "position"), request.parents
@@ -92,7 +92,7 @@ class FirewallService(firewall_pb2_grpc.FirewallServiceServicer):
 
     async def _edit(self, request: Any, edit: Callable[..., str], *arguments: object) -> list[str]:
         scope = Scope.parse(request.name)
-        await self._node_of(scope)
+        notes = await self._check_scope(scope, request.rollback_seconds)
         async with self._editing.setdefault(scope, asyncio.Lock()):
             warnings = await files.edit_file(
                 self._store,
@@ -102,7 +102,7 @@ class FirewallService(firewall_pb2_grpc.FirewallServiceServicer):
                 rollback_s=request.rollback_seconds,
                 dry_run=request.validate_only,
             )
-        return await self._applied(warnings)
+        return await self._applied(notes + warnings)
 
     async def _applied(self, warnings: list[str]) -> list[str]:
         """Load the changed rules on this node, and add any failure to the warnings."""
@@ -133,6 +133,9 @@ class FirewallService(firewall_pb2_grpc.FirewallServiceServicer):
 
     async def GetFirewallStatus(self, request: pb.GetFirewallStatusRequest, context: Any) -> Any:
         scope = Scope.parse(request.name)
+        if scope.level == "guest" and (notes := await self._check_scope(scope)):
+            enabled = not self._enforcer.compiled.why_inactive(CLUSTER)
+            return pb.GetFirewallStatusResponse(problems=notes, datacenter_enabled=enabled)
         if response := await self._forward(scope, request):
             return response
         await self._enforcer.try_sync()
@@ -174,6 +177,17 @@ class FirewallService(firewall_pb2_grpc.FirewallServiceServicer):
     async def _cluster_file(self) -> tuple[FirewallFile, int]:
         content, version = await load(self._store, CLUSTER.path)
         return await asyncio.to_thread(FirewallFile, CLUSTER, content), version
+
+    async def _check_scope(self, scope: Scope, rollback_s: int = 0) -> list[str]:
+        """Raise NotFound for an unknown node or vnet. Return a warning for a guest ID that is not in use."""
+        try:
+            await self._node_of(scope)
+        except NotFound:
+            # A rollback could bring back rules that the guest's creation has not seen.
+            if scope.level != "guest" or rollback_s:
+                raise
+            return [f"there is no guest {scope.id}; the next guest with this ID gets these settings"]
+        return []
 
     async def _node_of(self, scope: Scope) -> str:
         """Return the node that enforces a firewall. Raises NotFound for an unknown guest, node or vnet."""

@@ -34,7 +34,9 @@ async def list_resources(call: Call) -> Value:
 
 
 async def show_resource(call: Call) -> Value:
-    return _resource(await _find(call))
+    found = await _find(call)
+    omitted = found.defaults if call.omits_defaults else ()
+    return {name: value for name, value in _resource(found).items() if name not in omitted}
 
 
 async def add_resource(call: Call) -> Value:
@@ -58,6 +60,7 @@ async def change_resource(call: Call) -> Value:
     for name in call.words("delete"):
         if name in defaults:
             setattr(spec, name, defaults[name])
+            spec.defaults.append(name)
         elif name == "state":
             spec.request_state = pb.HA_REQUEST_STATE_STARTED
         else:

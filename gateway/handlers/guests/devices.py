@@ -12,7 +12,7 @@ from kvorum.errors import InvalidInput, NotFound
 from kvorum.ids import node_resource
 from kvorum.v1 import device_pb2 as pb
 
-_UNSUPPORTED = ("mdev", "live-migration-capable")
+_UNSUPPORTED = ("live-migration-capable",)
 # Memory controllers, bridges and processors.
 _HIDDEN_CLASSES = ["05", "06", "0b"]
 
@@ -26,8 +26,9 @@ async def get_mapping(kind: str, call: Call) -> Value:
     if (found := (await _mappings(kind, call)).get(call.text("id"))) is None:
         raise NotFound(f"{kind} mapping '{call.text('id')}' does not exist")
     assert isinstance(found, dict)
-    # The bpg provider needs an empty description to be absent. Released versions promise one for the other kinds.
-    return {name: value for name, value in found.items() if (kind, name, value) != ("dir", "description", "")}
+    if not found["description"] and (kind == "dir" or call.omits_defaults):
+        del found["description"]
+    return found
 
 
 async def _mappings(kind: str, call: Call) -> dict[str, Value]:
@@ -41,6 +42,7 @@ async def _mappings(kind: str, call: Call) -> dict[str, Value]:
             "description": one.description,
             "digest": digest_of(response.version),
             "checks": [{"severity": "error", "message": problem} for problem in one.problems],
+            **({"mdev": 1} if one.mdev else {}),
         }
         for one in response.mappings
     }
@@ -48,20 +50,22 @@ async def _mappings(kind: str, call: Call) -> dict[str, Value]:
 
 async def create_mapping(kind: str, call: Call) -> Value:
     request = pb.CreateMappingRequest(
-        kind=kind, id=call.text("id"), map=_entries(call), description=call.text("description")
+        kind=kind, id=call.text("id"), map=_entries(call), description=call.text("description"), mdev=call.flag("mdev")
     )
     await call.agent.ask(request)
     return None
 
 
 async def update_mapping(kind: str, call: Call) -> Value:
-    if kept := set(call.words("delete")) - {"description", *_UNSUPPORTED}:
+    if kept := set(call.words("delete")) - {"description", "mdev", *_UNSUPPORTED}:
         raise InvalidInput(f"cannot delete {min(kept)!r}", field="delete")
     request = pb.UpdateMappingRequest(
         kind=kind, id=call.text("id"), map=_entries(call), expected_version=version_of(call.text("digest"))
     )
     if call.has("description") or "description" in call.words("delete"):
         request.description = call.text("description")
+    if call.has("mdev") or "mdev" in call.words("delete"):
+        request.mdev = call.flag("mdev")
     await call.agent.ask(request)
     return None
 
@@ -128,6 +132,8 @@ _DEVICE = {
 def _operations(kind: str) -> Iterator[Operation]:
     new = {**_ID, "map": many(_ENTRY), "description": text(optional=True, max_length=4096)}
     new |= dict.fromkeys(_UNSUPPORTED if kind == "pci" else (), flag("Not supported", optional=True))
+    if kind == "pci":
+        new["mdev"] = flag("For mediated devices. A VM with such a mapping does not start", optional=True)
     changed = {**new, "map": many(_ENTRY, optional=True), "delete": words(optional=True), "digest": text(optional=True)}
     for method, suffix, handler, rpc, summary, parameters, result in (
         ("GET", "", list_mappings, "ListMappings", "List {}s", {"check-node": text(optional=True)}, many(_MAPPING)),

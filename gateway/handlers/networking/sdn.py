@@ -42,6 +42,7 @@ _SETTINGS: Mapping[str, dict[str, Schema]] = {
         "snat": _flag("Translate outgoing traffic to the node's address"),
         "dhcp-range": many(text(), "start-address=FIRST,end-address=LAST", optional=True),
         "dhcp-dns-server": _text("Name server for DHCP clients; default: the gateway"),
+        "dnszoneprefix": _text("Kept, but has no effect: there are no DNS plugins"),
     },
 }
 _VIEWS = {

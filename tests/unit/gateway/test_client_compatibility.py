@@ -14,7 +14,17 @@ from gateway.routes import OPERATIONS
 from gateway.terminal_frames import FrameParser
 from gateway.unsupported_parameters import UNSUPPORTED
 from kvorum.errors import AlreadyExists, InvalidInput, NotFound, Refused
-from kvorum.v1 import access_pb2, backup_pb2, cluster_pb2, device_pb2, guest_pb2, metrics_pb2, task_pb2, volume_pb2
+from kvorum.v1 import (
+    access_pb2,
+    backup_pb2,
+    cluster_pb2,
+    device_pb2,
+    guest_pb2,
+    ha_pb2,
+    metrics_pb2,
+    task_pb2,
+    volume_pb2,
+)
 
 from support.gateway_agent import BY_TOKEN, UPID, FakeAgent, front
 from support.gateway_rights import gate, prepare, principal
@@ -192,3 +202,18 @@ async def test_numbers_that_go_clients_decode_as_strings(client):
 async def test_a_user_accepts_only_the_keys_that_clients_send_unasked(client):
     for keys, status in (("", 200), ("x", 200), ("JBSWY3DP", 400)):
         assert (await client.ask("PUT", "/access/users/a@pve", data={"keys": keys}, headers=BY_TOKEN))[0] == status
+
+
+@pytest.mark.parametrize(("name", "has_defaults"), [("Go-http-client/1.1", False), ("python-requests/2", True)])
+async def test_only_go_clients_get_objects_without_defaults(client, agent, name, has_defaults):
+    resource = {"sid": "vm:100", "max_restart": 1, "max_relocate": 1, "failback": True, "defaults": ["failback"]}
+    agent.replies["ListHaResources"] = ha_pb2.ListHaResourcesResponse(resources=[resource])
+    agent.replies["ListMappings"] = device_pb2.ListMappingsResponse(mappings=[{"id": "gpu", "mdev": True}])
+    headers = {**BY_TOKEN, "User-Agent": name}
+    shown = (await client.ask("GET", "/cluster/ha/resources/vm:100", headers=headers))[2]["data"]
+    assert ("failback" in shown, shown["max_restart"]) == (has_defaults, 1)
+    change = {"digest": shown["digest"], "delete": "max_restart"}
+    assert (await client.ask("PUT", "/cluster/ha/resources/vm:100", data=change, headers=headers))[0] == 200
+    assert agent.requests("UpdateHaResource")[0].resource.defaults == ["max_restart"]
+    shown = (await client.ask("GET", "/cluster/mapping/pci/gpu", headers=headers))[2]["data"]
+    assert ("description" in shown, shown["mdev"]) == (has_defaults, 1)

@@ -71,3 +71,11 @@ def test_a_mapping_may_name_a_function_that_no_device_has():
 def test_a_directory_mapping_has_one_entry_for_each_node():
     with pytest.raises(InvalidInput, match="n1 has more than one directory"):
         mappings.with_mapping("dir", b"", "media", ["node=n1,path=/a", "node=n2,path=/a", "path=/b,node=n1"], "")
+
+
+def test_a_mapping_may_declare_mediated_devices_but_no_vm_starts_with_it():
+    content = mappings.with_mapping("pci", b"", "gpu", ["node=n1,path=01:00,id=10de:2231"], "", mdev=True)
+    known = mappings.load("pci", content)
+    assert known["gpu"].mdev and not known["gpu"].errors and known["gpu"].problems
+    with pytest.raises(Refused, match="hostpci0: mapping 'gpu' is for mediated devices"):
+        select(GuestConfig.parse("hostpci0: mapping=gpu"), "n1", {"pci": known, "usb": {}}, DEVICES, {})

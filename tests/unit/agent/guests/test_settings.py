@@ -179,3 +179,12 @@ async def test_hook_script_phases(tmp_path):
     await notice_poweroffs(node.host)
     phases = ["pre-start", "post-start", "pre-stop", "post-stop", "pre-start", "post-start", "post-stop"]
     assert (tmp_path / "log").read_text().splitlines() == [f"100 {phase}" for phase in phases]
+
+
+async def test_a_missing_directory_mapping_prevents_only_the_start(tmp_path):
+    node = GuestNode(tmp_path)
+    plan = plan_create(101, GuestKind.vm, {"virtiofs0": "later"}, rng=random.Random(0))
+    checked = await check_create(node.host, plan, start=False)
+    assert "virtiofs0: mapping 'dir/later' does not exist on n1" in checked.warnings
+    with pytest.raises(InvalidInput, match="later"):
+        await check_create(node.host, plan, start=True)

@@ -628,3 +628,12 @@ async def test_list_records_reports_incidents_and_missing_nodes(service: HaServi
     assert [(one.node, one.text) for one in found.records] == [("nodes/n1", "paused: the lease is 8 s old")]
     assert list(found.silent_nodes) == ["nodes/n2", "nodes/n3"]
     assert not (await service.ListHaRecords(pb.ListHaRecordsRequest(node="n3"), None)).records
+
+
+async def test_a_resource_names_the_settings_that_are_not_stored(service: HaService) -> None:
+    spec = pb.HaResource(sid="vm:200", max_restart=1)
+    added = (await service.AddHaResource(pb.AddHaResourceRequest(resource=spec), None)).resource
+    assert added.defaults == ["max_relocate", "failback"]
+    spec.defaults.append("max_restart")
+    changed = (await service.UpdateHaResource(pb.UpdateHaResourceRequest(resource=spec), None)).resource
+    assert changed.defaults == ["max_restart", "max_relocate", "failback"]
