@@ -214,8 +214,8 @@ def conflicts(objects: Objects) -> Iterator[tuple[str, str]]:
             tag = settings.get("tag", "")
             if bool(tag) == (zone["type"] == "simple"):
                 yield "tag", f"{name}: a vnet in a {zone['type']} zone {'has no' if tag else 'needs a'} tag"
-            elif zone["type"] == "vlan" and int(tag) > VLAN_MAX:
-                yield "tag", f"{name}: in a vlan zone, the tag is at most {VLAN_MAX}"
+            elif zone["type"] == "vlan" and (int(tag) > VLAN_MAX or settings.get("vlanaware") == "1"):
+                yield "tag", f"{name}: in a vlan zone, the tag is at most {VLAN_MAX} and vlanaware is not supported"
             elif tag and (owner := tags.setdefault((zone.get("bridge", ""), tag), text)) != text:
                 yield "tag", f"{name} and {owner} both use tag {tag}"
         elif len({":" in peer for peer in split(settings.get("peers", ""))}) > 1:

@@ -187,8 +187,6 @@ async def _tear_down(name: str, *, is_removed: bool) -> None:
 
 async def _set_up(vnet: Vnet, host_addresses: list[str], routers: Collection[str]) -> None:
     name = vnet.bridge
-    if (parent := vnet.zone.get("bridge")) and links.exists(parent):
-        plan.check_zone_bridge(vnet, is_plain=links.is_bridge(parent) and not links.is_vlan_aware(parent))
     ip, bridge = plan.link_commands(vnet, host_addresses, routers)
     if not links.exists(name):
         option = "" if vnet.zone["type"] == "simple" else links.without_link_local()

@@ -120,18 +120,6 @@ def link_commands(
     return [*ip, f"link set dev {link} master {name} up"], bridge
 
 
-def check_zone_bridge(vnet: Vnet, *, is_plain: bool) -> None:
-    """Refuse a VLAN-aware vnet in a vlan zone unless the zone's bridge is a Linux bridge without VLAN filtering.
-
-    Only there does a VLAN interface add the vnet's tag in front of a guest's own.
-    """
-    if "vlanaware" in vnet.settings and not is_plain:
-        raise Refused(
-            f"{vnet.zone['bridge']} would drop the tagged frames of a VLAN-aware vnet",
-            remedy="give the zone a Linux bridge that is not VLAN-aware, or remove vlanaware",
-        )
-
-
 def _require_unused(cidr: str, gateway: str, host_addresses: Collection[str], routers: Collection[str]) -> None:
     """Refuse a subnet whose route or gateway would take traffic from the node's other interfaces."""
     network, own = ip_network(cidr), [ip_interface(one) for one in host_addresses]

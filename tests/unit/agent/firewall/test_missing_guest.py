@@ -20,6 +20,7 @@ RULES = b"[RULES]\nIN ACCEPT\n"
 
 def service_of(node):
     enforcer = SimpleNamespace(try_sync=AsyncMock(), conflicts=AsyncMock(return_value=[]), error="", unapplied=[])
+    enforcer.compiled = SimpleNamespace(why_inactive=lambda _: "")
     return FirewallService(node.host, None, enforcer)
 
 
@@ -30,6 +31,8 @@ async def test_rules_are_accepted_and_never_inherited_silently(tmp_path, content
     done = await service.UpdateFirewall(pb.UpdateFirewallRequest(name="guests/101", content=content), None)
     assert "there is no guest 101" in done.warnings[0]
     assert (await service.GetFirewall(pb.GetFirewallRequest(name="guests/101"), None)).content == content
+    status = await service.GetFirewallStatus(pb.GetFirewallStatusRequest(name="guests/101"), None)
+    assert not status.active and status.problems == done.warnings[:1]
     assert [one.kind for one in (await check.run([])).findings] == ["firewall-without-guest"] * count
     await node.run(create_guest, plan_create(101, GuestKind.vm, {}, rng=random.Random(0)))
     assert sum("firewall/101.fw" in line for line in node.handle.lines) == count

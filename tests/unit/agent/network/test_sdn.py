@@ -130,14 +130,3 @@ def test_a_dns_prefix_is_kept_and_reported():
     subnet = sdn.checked("subnet", {"type": "subnet", "vnet": "web", "dnszoneprefix": "lab.example"})
     [line] = plan.unserved({"nat": {"type": "simple"}, SUBNET: subnet})
     assert "dnszoneprefix has no effect" in line
-
-
-def test_a_vlan_aware_vnet_in_a_vlan_zone_needs_a_plain_bridge():
-    settings = {"type": "vnet", "zone": "lan", "tag": "5", "vlanaware": "1"}
-    objects = {"lan": {"type": "vlan", "bridge": "vmbr0"}, "lan/web": settings}
-    assert not list(sdn.conflicts(objects))
-    vnet = plan.vnets(objects)["web"]
-    assert plan.link_commands(vnet, [])[1] == ["vlan add dev ln_web vid 2-4094"]
-    plan.check_zone_bridge(vnet, is_plain=True)
-    with pytest.raises(Refused, match="vmbr0 would drop"):
-        plan.check_zone_bridge(vnet, is_plain=False)
