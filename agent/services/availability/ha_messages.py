@@ -92,13 +92,13 @@ def entries_of(resource: pb.HaResource) -> dict[str, str]:
 
 def resource_edit(resource: pb.HaResource) -> ha_resources.Edit:
     """Return an edit that updates only the fields set in the message."""
-    reset = [key for key in _DEFAULTED if key in resource.defaults and _is_default(resource, key)]
+    reset = tuple(key for key in _DEFAULTED if key in resource.defaults and _is_default(resource, key))
     return ha_resources.updated(
         resource.sid,
         state=request_of(resource),
         comment=resource.comment if resource.HasField("comment") else None,
         more={key: value for key, value in entries_of(resource).items() if key not in reset},
-        delete=[*reset, "group"] if resource.HasField("group") and not resource.group else reset,
+        delete=(*reset, "group") if resource.HasField("group") and not resource.group else reset,
     )
 
 
