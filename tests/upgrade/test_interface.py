@@ -107,9 +107,9 @@ def test_nothing_released_requires_a_new_argument(released, current):
 def test_a_new_name_is_public_only_if_the_reference_lists_it():
     released = set().union(*(recorded(release, "interface") for release in RELEASES))
     names = {line for line in output_of("interface.py").splitlines() if re.fullmatch(r"kvorum(\.\w+)+", line)}
-    names = {name for name in names if not name.endswith(".TYPE_CHECKING")}
     listed = set(re.findall(r"(?m)^\| `(kvorum\.[\w.]+)` \| \w", (ROOT / "docs/reference/python.md").read_text()))
     assert len(names) > 1900
+    names = {name for name in names if not name.endswith(".TYPE_CHECKING")}
     assert sorted(names - released - listed) == [], "start the name or its module with _, or document it"
     assert sorted(listed - names) == []
 
