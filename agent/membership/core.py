@@ -71,6 +71,8 @@ class MembershipContext:
     now: Callable[[], datetime.datetime] = utc_now
     # Creating, joining and leaving a cluster are mutually exclusive.
     changing: asyncio.Lock = field(default_factory=asyncio.Lock)
+    # Held while a thread writes keys, which `retire` must not leave behind.
+    writing_keys: asyncio.Lock = field(default_factory=asyncio.Lock)
     # True while a cluster is created or joined. The identity is set part-way, and a failure clears it again.
     is_setting_up: bool = False
 
@@ -124,7 +126,8 @@ class MembershipContext:
         """
         self.presence.identity = None
         try:
-            return await self._put_aside()
+            async with self.writing_keys:
+                return await self._put_aside()
         finally:
             self.paths.identity.unlink(missing_ok=True)
             self.paths.clusterfs_socket.with_name(cluster_time.NAME).unlink(missing_ok=True)

@@ -44,7 +44,9 @@ async def maintain(core: MembershipContext) -> None:
         try:
             if identity is not None and not is_current(pki, identity.uid, now=core.now()):
                 ca = await authority(core.clusterfs)
-                await asyncio.to_thread(issue, pki, ca, identity.uid, now=core.now())
+                async with core.writing_keys:
+                    if core.identity is not None:
+                        await asyncio.to_thread(issue, pki, ca, identity.uid, now=core.now())
             failures = 0
         except (KvorumError, OSError, ValueError) as error:
             failures += 1

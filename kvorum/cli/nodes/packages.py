@@ -4,6 +4,7 @@ import rich_click as click
 
 from kvorum.cli import live_names
 from kvorum.cli._printing import print_result
+from kvorum.cli._synonyms import SynonymGroup
 from kvorum.cli.escaping import printable
 from kvorum.cli.output import output_option
 from kvorum.cli.progress import finish
@@ -95,7 +96,7 @@ def reboot_required(session: Session, name: str, output: str) -> None:
     )
 
 
-@click.group()
+@click.group(cls=SynonymGroup)
 def repository() -> None:
     """List, add, enable and disable a node's apt repositories."""
 

@@ -14,7 +14,7 @@ from kvorum.v1 import node_pb2
 
 from unit.agent.guests.test_services import IDENTITY, SilentPeers
 
-CONTEXT = SimpleNamespace(require_identity=lambda: IDENTITY, peers=SilentPeers())
+CONTEXT = SimpleNamespace(require_identity=lambda: IDENTITY, identity=lambda: None, peers=SilentPeers())
 
 ROOM: Any = None  # no guest calls are made
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import datetime
+import time
 from collections.abc import Callable
 from typing import Any
 
@@ -9,6 +10,7 @@ import pytest
 
 from agent.health.model import Finding, Severity
 from agent.membership import join as membership_join
+from agent.membership import qemu_certificate
 from kvorum import errors
 from kvorum.cli.nodes.cluster import node_row
 from kvorum.v1 import cluster_pb2 as pb
@@ -368,3 +370,23 @@ async def test_bootstrap_works_with_leftover_replica_data(world: Any) -> None:
     await eventually(lambda: node.agent.core.membership.view.is_active)
     await node.cluster.BootstrapCluster(pb.BootstrapClusterRequest(cluster_name="anew", address=node.address))
     assert node.agent.identity.cluster_name == "anew"
+
+
+async def test_a_node_that_retires_while_qemus_keys_are_written_keeps_none(world: Any, monkeypatch: Any) -> None:
+    loop = asyncio.get_running_loop()
+    began = asyncio.Event()
+    ended = asyncio.Event()
+    issue = qemu_certificate.issue
+
+    def slow_issue(*arguments: Any, **options: Any) -> None:
+        loop.call_soon_threadsafe(began.set)
+        time.sleep(0.5)
+        issue(*arguments, **options)
+        loop.call_soon_threadsafe(ended.set)
+
+    monkeypatch.setattr(qemu_certificate, "issue", slow_issue)
+    node = await found(world)
+    await began.wait()
+    await node.agent.core.retire()
+    await ended.wait()
+    assert not list(node.paths.pki.directory.rglob("*.pem"))
