@@ -127,7 +127,8 @@ def _create(path: Path, count: int) -> memoryview:
     path.parent.mkdir(parents=True, exist_ok=True)
     handle = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
-        os.ftruncate(handle, count * _WORD_BYTES)
+        # On a full file system, the first write to a hole would kill the process.
+        os.posix_fallocate(handle, 0, count * _WORD_BYTES)
         return memoryview(mmap.mmap(handle, count * _WORD_BYTES)).cast("Q")
     finally:
         os.close(handle)
