@@ -139,7 +139,7 @@ class Day:
     def it_is_told_what_is_wrong_with_a_request(self) -> None:
         with_errors = refused(lambda: self.api.nodes("n1").qemu.post(vmid=99, nonsense=1), 400, "verification failed")
         assert set(with_errors.errors or ()) == {"vmid", "nonsense"}
-        refused(self.api.nodes("n1").ceph.status.get, 501, NOT_BUILT)
+        refused(self.api.nodes("n1").ceph.releases.get, 501, NOT_BUILT)
 
 
 def refused(call: Callable[[], object], status: int, text: str) -> ResourceException:

@@ -76,7 +76,7 @@ def test_lists_show_cluster_resources(rest: Rest) -> None:
     for empty in ("firewall/rules", "sdn/zones", "ha/groups", "replication"):
         assert api.cluster(empty).get() == []
     with pytest.raises(ResourceException, match=r"501 .*not implemented"):
-        api.nodes("n1").ceph.status.get()
+        api.nodes("n1").ceph.releases.get()
 
 
 # A separate test checks the certificate.

@@ -134,9 +134,9 @@ def test_an_error_has_a_link_instead_of_a_command(ui, api, listed):
     ui.fill({"Enter 703 to confirm": 703, "Also remove it from HA": False})
     api.cluster.ha.resources.post(sid="vm:703", state="disabled")
     try:
-        ui.click("Delete", ui.dialog)
-        alert = ui.dialog.get_by_role("alert")
+        alert = ui.dialog.locator(".notice").last
         expect(alert).to_contain_text("Remove the guest from HA first.")
+        expect(ui.dialog.get_by_role("button", name="Delete", exact=True)).to_be_disabled()
         expect(alert).not_to_contain_text("kvorum")
         expect(alert.get_by_role("link")).to_have_attribute("href", "#/datacenter/ha")
     finally:
