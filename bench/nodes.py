@@ -90,8 +90,10 @@ class Node:
         command = ["setpriv", "--pdeathsig", "TERM", sys.executable, "-Pm", self._module, "--mount", str(self.mount)]
         command += ["--state-dir", str(self.directory / "state"), "--run-dir", str(self.directory / "run")]
         with self.log_file.open("ab") as log:
+            # `bench` is not installed with the package.
+            env = {**os.environ, "PYTHONPATH": str(Path(__file__).parents[1])}
             self._process = subprocess.Popen(
-                command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, text=True
+                command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, text=True, env=env
             )
         until(self._answers, timeout_s=START_S, what=f"{self.identity.name} to start (see {self.log_file})")
 
