@@ -1,3 +1,4 @@
+import type { ComponentChildren } from "preact";
 import { useEffect, useRef } from "preact/hooks";
 
 /** A growing log. It shows its end until the user scrolls up. */
@@ -16,6 +17,16 @@ export function LogText({ text }: { text: string }) {
     // biome-ignore lint/a11y/noNoninteractiveTabindex: keyboard users must be able to scroll
     <pre ref={box} class="log" role="log" tabIndex={0} onScroll={onScroll}>
       {text}
+    </pre>
+  );
+}
+
+/** Fixed-width text, shown from its start. */
+export function Preformatted({ children }: { children: ComponentChildren }) {
+  return (
+    // biome-ignore lint/a11y/noNoninteractiveTabindex: keyboard users must be able to scroll
+    <pre class="log" tabIndex={0}>
+      {children}
     </pre>
   );
 }

@@ -16,6 +16,7 @@ import {
   openForm,
   optionFields,
   overwriteParams,
+  Preformatted,
   showDialog,
   showTask,
   Table,
@@ -42,7 +43,11 @@ function actions(backup: Backup, vmid?: number): Action[] {
       label: t`Show config`,
       disabled,
       run: async () =>
-        showDialog(t`Config`, <pre class="log">{await get<string>(`${vzdump}/extractconfig`, { volume })}</pre>, true),
+        showDialog(
+          t`Config`,
+          <Preformatted>{await get<string>(`${vzdump}/extractconfig`, { volume })}</Preformatted>,
+          true,
+        ),
     },
     {
       label: t`Browse files`,

@@ -2,12 +2,12 @@ import { get, type Result, url, useApi } from "@/api";
 import { bytes } from "@/lib/format";
 import { t } from "@/lib/i18n";
 import { needs, needsRoot } from "@/state";
-import { Badge, Button, Notice, showDialog, Table, type Tone } from "@/ui";
+import { Badge, Button, Notice, Preformatted, showDialog, Table, type Tone } from "@/ui";
 import { createStorage, type Disk, replaceDisk, wipeDisk } from "./forms";
 
 async function showSmart(node: string, disk: string) {
   const report = await get<Result<"/nodes/{node}/disks/smart">>(url`/nodes/${node}/disks/smart`, { disk });
-  showDialog(t`SMART report of ${disk}`, <pre class="log">{report.text}</pre>, true);
+  showDialog(t`SMART report of ${disk}`, <Preformatted>{report.text}</Preformatted>, true);
 }
 
 const TYPES: Record<string, string> = { hdd: t`Hard disk`, ssd: "SSD", nvme: "NVMe", partition: t`Partition` };

@@ -1,7 +1,17 @@
 import { type Guest, get, put } from "@/api";
 import { t } from "@/lib/i18n";
 import { guestLabel, guestPath } from "@/state";
-import { Button, type Field, openForm, runRequest, showDialog, toast, updateParams, volumeOptions } from "@/ui";
+import {
+  Button,
+  type Field,
+  openForm,
+  Preformatted,
+  runRequest,
+  showDialog,
+  toast,
+  updateParams,
+  volumeOptions,
+} from "@/ui";
 import { blocked, type Config, configPath, loadConfig } from "./config";
 import { DEVICES, deviceOf } from "./devices";
 import { addCloudInitDrive } from "./disks";
@@ -78,7 +88,7 @@ async function showDocuments(guest: Guest) {
   const read = async (type: string) =>
     `# ${type}\n${await get<string>(`${guestPath(guest)}/cloudinit/dump`, { type })}`;
   const documents = await Promise.all(["user", "network", "meta"].map(read));
-  showDialog(t`Generated cloud-init documents`, <pre class="log">{documents.join("\n")}</pre>, true);
+  showDialog(t`Generated cloud-init documents`, <Preformatted>{documents.join("\n")}</Preformatted>, true);
 }
 
 export default function CloudInit({ guest }: { guest: Guest }) {

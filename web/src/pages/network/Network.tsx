@@ -2,7 +2,18 @@ import { del, get, post, put, type Result, type Row, url, useApi } from "@/api";
 import { yesNo } from "@/lib/format";
 import { c, t } from "@/lib/i18n";
 import { needs } from "@/state";
-import { Button, Card, CrudTable, confirmAction, Facts, Loaded, Notice, openForm, type Values } from "@/ui";
+import {
+  Button,
+  Card,
+  CrudTable,
+  confirmAction,
+  Facts,
+  Loaded,
+  Notice,
+  openForm,
+  Preformatted,
+  type Values,
+} from "@/ui";
 import { DNS_FIELDS, interfaceFields } from "./fields";
 
 const ROLLBACK_SECONDS = 60;
@@ -53,7 +64,7 @@ export default function Network({ node }: { node: string }) {
                   )
                 }
               >
-                <pre class="log">{changes}</pre>
+                <Preformatted>{changes}</Preformatted>
               </Card>
             )}
           </>

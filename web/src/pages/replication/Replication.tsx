@@ -2,7 +2,17 @@ import { type Guest, get, post, type Result, type Row, url, useApi } from "@/api
 import { duration } from "@/lib/format";
 import { c, t } from "@/lib/i18n";
 import { needs } from "@/state";
-import { CrudTable, type Field, guestOptions, labelled, nodeOptions, runRequest, Status, showDialog } from "@/ui";
+import {
+  CrudTable,
+  type Field,
+  guestOptions,
+  labelled,
+  nodeOptions,
+  Preformatted,
+  runRequest,
+  Status,
+  showDialog,
+} from "@/ui";
 
 type Job = Row<"/cluster/replication">;
 const PATH = "/cluster/replication";
@@ -36,7 +46,11 @@ const fields = (guest?: Guest): Field[] => [
 
 async function showLog({ id, source }: Job) {
   const lines = await get<Result<"/nodes/{node}/replication/{id}/log">>(url`/nodes/${source}/replication/${id}/log`);
-  showDialog(t`Last run of ${id}`, <pre class="log">{lines.map(({ t }) => t).join("\n") || t`No run yet.`}</pre>, true);
+  showDialog(
+    t`Last run of ${id}`,
+    <Preformatted>{lines.map(({ t }) => t).join("\n") || t`No run yet.`}</Preformatted>,
+    true,
+  );
 }
 
 const mayChange = (job: Job) => needs(`/vms/${job.guest}`, "VM.Replicate");

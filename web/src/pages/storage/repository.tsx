@@ -3,7 +3,7 @@
 import { get, post, url } from "@/api";
 import { t } from "@/lib/i18n";
 import { onlineNodes, storages } from "@/state";
-import { type Action, type Field, openForm, showDialog } from "@/ui";
+import { type Action, type Field, openForm, Preformatted, showDialog } from "@/ui";
 
 const KEEP = t`Keep a copy outside the cluster. The backups cannot be read without it.`;
 
@@ -39,7 +39,7 @@ export function repositoryActions(storage: string, disabled?: string): Action[] 
       run: async () =>
         showDialog(
           t`Recovery sheet`,
-          <pre class="log">{await get<string>(url`/storage/${storage}/recovery-sheet`)}</pre>,
+          <Preformatted>{await get<string>(url`/storage/${storage}/recovery-sheet`)}</Preformatted>,
           true,
         ),
     },
