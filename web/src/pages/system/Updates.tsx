@@ -3,7 +3,7 @@ import { post, type Result, type Row, url, useApi } from "@/api";
 import { t, verbatim } from "@/lib/i18n";
 import { cannotUpdate, startUpdate } from "@/pages/update/start";
 import { can, link, needs } from "@/state";
-import { Badge, Button, Copyable, Loaded, Notice, runRequest, showDialog, Table, type Tone } from "@/ui";
+import { Badge, Button, Copyable, Loaded, Notice, Preformatted, runRequest, showDialog, Table, type Tone } from "@/ui";
 
 type Update = Row<"/nodes/{node}/apt/update">;
 
@@ -26,16 +26,7 @@ function notesOf({ Action, Security, NeedsReboot }: Update): [string, Tone][] {
 function Changelog({ node, update }: { node: string; update: Update }) {
   const params = { name: update.Package, version: update.Version };
   const query = useApi<string>(url`/nodes/${node}/apt/changelog`, params, { live: false });
-  return (
-    <Loaded query={query}>
-      {(text) => (
-        // biome-ignore lint/a11y/noNoninteractiveTabindex: keyboard users must be able to scroll
-        <pre class="log" tabIndex={0}>
-          {text}
-        </pre>
-      )}
-    </Loaded>
-  );
+  return <Loaded query={query}>{(text) => <Preformatted>{text}</Preformatted>}</Loaded>;
 }
 
 function Versions({ node }: { node: string }) {

@@ -8,7 +8,7 @@ import { dateTime } from "@/lib/format";
 import { t } from "@/lib/i18n";
 import { stateLabel } from "@/lib/states";
 import { link, onlineNodes } from "@/state";
-import { Badge, Button, Loaded, Notice, openForm, reportTask, showDialog, Table, type Tone } from "@/ui";
+import { Badge, Button, Loaded, Notice, openForm, Preformatted, reportTask, showDialog, Table, type Tone } from "@/ui";
 import {
   cannotUpdate,
   changedPackages,
@@ -47,16 +47,7 @@ const isOver = ({ state }: Update) => state === "finished" || state === "cancell
 
 function Log({ node }: { node: string }) {
   const query = useApi<Result<"/nodes/{node}/update-log">>(url`/nodes/${node}/update-log`, undefined, { pollMs: 3000 });
-  return (
-    <Loaded query={query}>
-      {({ text }) => (
-        // biome-ignore lint/a11y/noNoninteractiveTabindex: keyboard users must be able to scroll
-        <pre class="log" tabIndex={0}>
-          {text || t`The log is empty.`}
-        </pre>
-      )}
-    </Loaded>
-  );
+  return <Loaded query={query}>{({ text }) => <Preformatted>{text || t`The log is empty.`}</Preformatted>}</Loaded>;
 }
 
 function resume({ options }: Update) {
