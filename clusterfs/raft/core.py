@@ -128,6 +128,9 @@ class Core(SyncObj):  # type: ignore[misc]
         self._SyncObj__raftCommitIndex = self.log.getRaftCommitIndex()
         self._adopt_configuration()
         if set(self.configurations.current) == {self.uid} and not self.is_learner:
+            # The only voter's disk is a majority. The stored commit index lags, so reads would miss acknowledged writes
+            # until an election has been synced, and permanently if the replica is superseded first.
+            self._commit(self.log.last_index)
             self._SyncObj__raftElectionDeadline = 0.0
 
     # Log and snapshot.

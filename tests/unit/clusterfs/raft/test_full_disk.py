@@ -54,7 +54,8 @@ def test_full_leader_transfers_leadership_and_recovers(cluster: Cluster, disks: 
     until(lambda: cluster.replicas[full].status().disk_full)
     status = cluster.replicas[full].status()
     assert status.failure is None and status.role in (Role.follower, Role.candidate)
-    assert cluster.changes[full][-1].disk_full, "must notify listeners"
+    # Listeners are called after the status has changed.
+    until(lambda: cluster.changes[full][-1].disk_full)
     other = next(uid for uid in uids if uid != full)
     until(lambda: cluster.replicas[full].status().is_quorate)
     for number in range(20):

@@ -83,6 +83,18 @@ def test_nothing_is_acknowledged_while_only_a_minority_can_sync(monkeypatch):
     assert not sim.acknowledged
 
 
+@pytest.mark.parametrize("power", [False, True])
+def test_a_restarted_sole_voter_shows_its_last_write_before_it_can_sync(monkeypatch, power):
+    sim = settled(monkeypatch, size=1)
+    write(sim, "n1", "last", limit_s=1)
+    applied = sim.nodes["n1"].consensus.raftLastApplied
+    sim.crash("n1", power=power)
+    restarted = sim.boot("n1")
+    sim.nodes["n1"].hangs_until = sim.now + 1000
+    sim.run(1)
+    assert restarted.raftLastApplied == applied
+
+
 def test_a_hung_disk_does_not_use_up_the_memory(monkeypatch):
     sim = settled(monkeypatch, options=replace(QUICK, unsynced_bytes=10_000))
     stalled = next(node for node in sim.nodes.values() if node.uid != sim.leader())
