@@ -190,7 +190,7 @@ class HealthMonitor:
 
     def _member_inputs(self) -> object:
         view = self._membership.view
-        return view.members, view.is_quorate, view.is_active, self._silent, self._standing(), self._is_store_down
+        return self._membership.changes, view.is_active, self._silent, self._standing(), self._is_store_down
 
     def _evaluate(self) -> None:
         """Choose the coordinator and merge the reports."""
@@ -216,6 +216,9 @@ class HealthMonitor:
             self.coordinator = coordinator
             self._cluster_results = {}
             self._notifier = Notifier()
+            # The checks may still be running from this node's last turn.
+            for check in self.cluster_checks:
+                check.reset()
         self._own = replace(own, is_coordinator=coordinator == here)
         if self._is_store_down:
             members = [node_rules.store_down(here)]

@@ -178,6 +178,8 @@ class Membership:
         self.view = MembershipView()
         # How often each member has come online, by UID.
         self.reconnects: Counter[str] = Counter()
+        # How often the members or the quorum have changed. Comparing two views misses a change that was reversed.
+        self.changes = 0
 
     async def refresh(self) -> MembershipView:
         """Fetch a new view from the replica. Raises Unreachable."""
@@ -191,8 +193,12 @@ class Membership:
                     timeout_s=STATUS_TIMEOUT_S,
                     max_wait_s=0.5,
                 )
-                was_offline = {member.uid for member in self.view.members if not member.is_connected}
-                self.view, self._taken_at, self._counted = view_of(response), started_at, counted
+                before = self.view
+                self.view = view_of(response)
+                self._taken_at = started_at
+                self._counted = counted
+                self.changes += (before.members, before.is_quorate) != (self.view.members, self.view.is_quorate)
+                was_offline = {member.uid for member in before.members if not member.is_connected}
                 self.reconnects.update(was_offline & {one.uid for one in self.view.members if one.is_connected})
             return self.view
 

@@ -60,6 +60,7 @@ class Node:
         self.cluster, self.name = cluster, name
         self.status, self.findings, self.watchers = {}, [], []
         self.task, self.side, self.is_old, self.writes = None, 0, False, 0
+        self.unseen_changes = 0
 
     def start(self):
         self.side, self.hub = self.side or 1, EventHub()
@@ -94,6 +95,10 @@ class Node:
         members = tuple(Member(name, name, "", one.side == self.side) for name, one in self.cluster.nodes.items())
         is_quorate = 2 * len(self.reachable) > len(members)
         return MembershipView(self_uid=self.name, is_active=True, is_quorate=is_quorate, members=members)
+
+    @property
+    def changes(self):
+        return self.unseen_changes, self.view.members
 
     async def fresh(self):
         return self.view

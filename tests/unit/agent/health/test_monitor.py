@@ -98,6 +98,29 @@ async def test_an_idle_cluster_runs_no_check_and_publishes_nothing(cluster, n1, 
 
 
 @scenario
+async def test_checks_run_again_after_an_outage_that_only_they_have_seen(cluster, n1, n2, n3):
+    await cluster.start()
+    (check,) = n1.monitor.cluster_checks
+    check.on_members = check.wake.set
+    await cluster.set(cluster.findings, RESERVE)
+    cluster.findings.clear()
+    n1.unseen_changes += 2
+    await sleep(5)
+    assert not n3.monitor.problems
+
+
+@scenario
+async def test_checks_run_again_when_the_coordinator_returns_at_once(cluster, n1, n2, n3):
+    await cluster.start()
+    await cluster.set(cluster.findings, RESERVE)
+    cluster.findings.clear()
+    n1.monitor.coordinator = "n2"
+    n1.monitor.set_acknowledgements({})
+    await sleep(5)
+    assert not n3.monitor.problems
+
+
+@scenario
 async def test_a_problem_is_dated_by_the_clusters_time(cluster, n1, n2, n3):
     await cluster.start()
     with patch("agent.health.monitor.time.time", lambda: EPOCH_S + 366 * 86_400):
