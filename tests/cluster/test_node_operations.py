@@ -66,6 +66,13 @@ def test_the_rest_routes_reach_another_node(lab):
             assert client.tasks.wait(task.upid).node == "nodes/n2"
 
 
+def test_the_status_has_the_root_space_that_df_reports(lab):
+    status = json.loads(lab.node("n1").run(["kvorum", "api", "get", "/nodes/n2/status", "-o", "json"]).stdout)
+    available = int(lab.node("n2").run(["df", "-B1", "--output=avail", "/"]).stdout.split()[-1])
+    # Other labs write to the same file system.
+    assert status["rootfs"]["avail"] == pytest.approx(available, abs=1 << 30)
+
+
 def test_doctor_finds_a_stopped_agent_and_an_expired_certificate_which_the_agent_renews(lab):
     n1, n2 = lab.nodes
     n2.stop_unit("agent")

@@ -10,7 +10,7 @@ import os
 import re
 import signal
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -278,15 +278,7 @@ def _field(root: Path | None, name: str, file: str, field: str) -> str:
 
 def _directories(layout: CgroupLayout, name: str) -> list[Path]:
     """List the directories of a cgroup and its descendants in all hierarchies, parents first."""
-    return [path for root in layout.roots() for path in _tree(root / name)]
-
-
-def _tree(directory: Path) -> Iterator[Path]:
-    if not directory.is_dir():
-        return
-    yield directory
-    for path, inner, _ in os.walk(directory):
-        yield from (Path(path) / entry for entry in inner)
+    return [Path(path) for root in layout.roots() for path, _, _ in os.walk(f"{root}/{name}")]
 
 
 def _is_member(pid: int, name: str) -> bool:

@@ -107,8 +107,10 @@ class OverviewService(overview_pb2_grpc.OverviewServiceServicer):
 
     async def _one_guest(self, vmid: Vmid) -> pb.GuestOverview:
         file = await self._inventory.find(vmid)
-        view = await self._core.membership.fresh()
-        online = {member.name for member in view.members if view.is_online(member)}
+        online = {self._core.require_identity().name}
+        if file.node not in online:
+            view = await self._core.membership.fresh()
+            online = {member.name for member in view.members if view.is_online(member)}
         published = await self._read_status(f"{overview.GUEST_PREFIX}{vmid}")
         loads = {key: split_record(value) for key, value in published.items()}
         pools, _ = await self._pools()
@@ -157,7 +159,7 @@ class OverviewService(overview_pb2_grpc.OverviewServiceServicer):
             status_pb2.ListStatusRequest(prefix=prefix, with_values=True),
             timeout_s=READ_TIMEOUT_S,
         )
-        return {value.key: value.value for node in answer.nodes if node.age_seconds < FRESH_S for value in node.values}
+        return latest_values(answer.nodes)
 
     async def _ha_states(self) -> Mapping[str, str]:
         return _parse_ha_states(await self._read(MANAGER_STATUS), await self._read(RESOURCES_CFG))
@@ -168,6 +170,12 @@ class OverviewService(overview_pb2_grpc.OverviewServiceServicer):
 
     async def _read(self, path: str) -> bytes:
         return (await load(self._store, path))[0]
+
+
+def latest_values(nodes: Sequence[status_pb2.NodeStatus]) -> dict[str, bytes]:
+    """Return each key's value from the node heard from last. A failed node still lists the guests that HA recovered."""
+    oldest_first = sorted(nodes, key=lambda node: -node.age_seconds)
+    return {value.key: value.value for node in oldest_first if node.age_seconds < FRESH_S for value in node.values}
 
 
 @lru_cache(maxsize=1)

@@ -199,6 +199,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
 
 def _facts() -> pb.GetNodeFactsResponse:
     kernel = os.uname()
+    root = os.statvfs("/")
     return pb.GetNodeFactsResponse(
         version=__version__,
         kernel=pb.KernelFacts(
@@ -208,6 +209,7 @@ def _facts() -> pb.GetNodeFactsResponse:
         efi=hardware.EFI.is_dir(),
         secure_boot=hardware.has_secure_boot(),
         ksm_shared_bytes=hardware.ksm_shared_bytes(),
+        root_available_bytes=root.f_bavail * root.f_frsize,
     )
 
 

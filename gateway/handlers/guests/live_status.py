@@ -20,14 +20,19 @@ LIVE_FIELDS: dict[str, Schema] = {
 }
 
 
-async def live_status(call: Call, guest: pb.Guest) -> dict[str, Value]:
+async def ask_memory(call: Call, vmid: int) -> GetVmMemoryResponse:
+    """Return a guest's memory use, or no values on an error. The power state must not depend on a busy monitor."""
+    with suppress(KvorumError):
+        return await call.agent.ask(GetVmMemoryRequest(name=guest_resource(vmid)), timeout_s=_MEMORY_TIMEOUT_S)
+    return GetVmMemoryResponse()
+
+
+async def live_status(call: Call, guest: pb.Guest, memory: GetVmMemoryResponse | None = None) -> dict[str, Value]:
     """Return a guest's `LIVE_FIELDS`, and `mem` if its balloon driver reports."""
-    memory = GetVmMemoryResponse()
-    if guest.state in (pb.GUEST_STATE_RUNNING, pb.GUEST_STATE_PAUSED):
-        # The power state must not depend on a busy monitor.
-        with suppress(KvorumError):
-            request = GetVmMemoryRequest(name=guest_resource(guest.vmid))
-            memory = await call.agent.ask(request, timeout_s=_MEMORY_TIMEOUT_S)
+    if guest.state not in (pb.GUEST_STATE_RUNNING, pb.GUEST_STATE_PAUSED):
+        memory = GetVmMemoryResponse()
+    elif memory is None:
+        memory = await ask_memory(call, guest.vmid)
     row: dict[str, Value] = {"pid": guest.pid} if guest.pid else {}
     if guest.kind == pb.GUEST_KIND_CONTAINER:
         swap_mib = current_settings(guest).get("swap", "")

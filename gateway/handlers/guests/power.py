@@ -5,7 +5,7 @@ from typing import Any
 
 from gateway.call import Call
 from gateway.handlers.guests.guests import find, operation
-from gateway.handlers.guests.live_status import LIVE_FIELDS, live_status
+from gateway.handlers.guests.live_status import LIVE_FIELDS, ask_memory, live_status
 from gateway.handlers.shared_parameters import NODE_PATH, STATES, TASK
 from gateway.operation import HandlingNode, Operation
 from gateway.rpc_operation import ask_guest, rpc_operation
@@ -20,9 +20,16 @@ from kvorum.v1.vm_pb2 import HibernateVmRequest
 
 async def show_current(call: Call, kind: str) -> Value:
     """Return a guest's status. The power state is queried live; usage comes from the node's last report."""
-    guest = await find(call, kind)
-    request = overview_pb2.ListResourcesRequest(node=guest.node, vmid=guest.vmid)
-    found, live = await asyncio.gather(call.agent.ask(request), live_status(call, guest))
+    request = overview_pb2.ListResourcesRequest(node=node_resource(call.text("node")), vmid=call.integer("vmid"))
+    guest, found, memory = await asyncio.gather(
+        find(call, kind), call.agent.ask(request), ask_memory(call, request.vmid), return_exceptions=True
+    )
+    # In this order, because clients match the first one's message.
+    if isinstance(guest, BaseException):
+        raise guest
+    if isinstance(found, BaseException):
+        raise found
+    live = await live_status(call, guest, None if isinstance(memory, BaseException) else memory)
     load = next((one for one in found.guests if one.vmid == guest.vmid), overview_pb2.GuestOverview())
     is_running = guest.state in (pb.GUEST_STATE_RUNNING, pb.GUEST_STATE_PAUSED)
     row: dict[str, Value] = {

@@ -11,7 +11,7 @@ from gateway.errors import ApiError
 from gateway.handlers.guests.live_status import LIVE_FIELDS, live_status
 from gateway.handlers.networking.sdn import zone_resources
 from gateway.handlers.nodes.certificates import served_fingerprint
-from gateway.handlers.nodes.node_info import STATUS_FACTS, status_facts
+from gateway.handlers.nodes.node_info import STATUS_FACTS, node_facts, status_facts
 from gateway.handlers.nodes.setup import setup_host
 from gateway.handlers.nodes.version import MANAGER
 from gateway.handlers.shared_parameters import NODE_PATH, STATES, TYPES, name_of
@@ -131,8 +131,11 @@ async def node_status(call: Call) -> Value:
         await call.require(f"/nodes/{call.text('node')}", "Sys.Audit")
         raise ApiError(595, f"node {call.text('node')} has not reported its status")
     load = node.load
-    averages, facts = await asyncio.gather(_load_averages(call, node), status_facts(call, load.cpus))
-    return facts | {
+    averages, facts = await asyncio.gather(_load_averages(call, node), node_facts(call))
+    root_available = max(0, load.root_bytes - load.root_used_bytes)
+    if facts is not None and facts.HasField("root_available_bytes"):
+        root_available = facts.root_available_bytes
+    return status_facts(facts, load.cpus) | {
         "uptime": load.uptime_seconds,
         "cpu": load.cpu,
         "wait": load.io_wait,
@@ -141,8 +144,7 @@ async def node_status(call: Call) -> Value:
         "memory": _space(load.memory_bytes, load.memory_used_bytes)
         | {"available": max(0, load.memory_bytes - load.memory_used_bytes)},
         "swap": _space(load.swap_bytes, load.swap_used_bytes),
-        "rootfs": _space(load.root_bytes, load.root_used_bytes)
-        | {"avail": max(0, load.root_bytes - load.root_used_bytes)},
+        "rootfs": _space(load.root_bytes, load.root_used_bytes) | {"avail": root_available},
         "pveversion": MANAGER,
     }
 

@@ -27,11 +27,17 @@ STATUS_FACTS: dict[str, Schema] = {
 }
 
 
-async def status_facts(call: Call, cpus: int) -> dict[str, Value]:
-    """Return a node's kernel and processors. For an unreachable or older node, only the number of `cpus` is known."""
+async def node_facts(call: Call) -> pb.GetNodeFactsResponse | None:
+    """Return a node's facts, or None for an unreachable or older node."""
     try:
-        facts = await call.agent.ask(pb.GetNodeFactsRequest(node=_node(call)), timeout_s=2)
+        return await call.agent.ask(pb.GetNodeFactsRequest(node=_node(call)), timeout_s=2)
     except KvorumError:
+        return None
+
+
+def status_facts(facts: pb.GetNodeFactsResponse | None, cpus: int) -> dict[str, Value]:
+    """Return a node's kernel and processors. Without `facts`, only the number of `cpus` is known."""
+    if facts is None:
         return {"kversion": "", "cpuinfo": {"cpus": cpus, "cores": cpus, "sockets": 1, "model": "unknown"}}
     kernel, cpu = facts.kernel, facts.cpu
     return {

@@ -72,6 +72,22 @@ async def test_node_facts_and_container_disk_usage(send, agent):
     assert (row["disk"], row["maxdisk"]) == (3, 8)
 
 
+@pytest.mark.parametrize(
+    ("facts", "expected"),
+    [({"root_available_bytes": 5}, 5), ({"root_available_bytes": 0}, 0), ({}, 7), (None, 7)],
+    ids=["reserved blocks", "full", "older node", "unreachable"],
+)
+async def test_available_root_space_excludes_reserved_blocks(send, agent, facts, expected):
+    node = cluster_pb2.Node(name="nodes/n1", state=cluster_pb2.NODE_STATE_ONLINE)
+    agent.replies["ListResources"] = overview_pb2.ListResourcesResponse(
+        nodes=[{"node": node, "load": {"root_bytes": 10, "root_used_bytes": 3}}]
+    )
+    agent.replies["GetNodeFacts"] = (
+        errors.Unreachable("no route") if facts is None else node_pb2.GetNodeFactsResponse(**facts)
+    )
+    assert (await send("GET", "/nodes/n1/status"))["rootfs"] == {"total": 10, "used": 3, "free": 7, "avail": expected}
+
+
 async def test_only_delete_removes_a_metric_servers_token(send, agent):
     await send("PUT", "/cluster/metrics/server/main", {"port": 8086, "token": ""})
     await send("PUT", "/cluster/metrics/server/main", {"delete": "token"})

@@ -6,9 +6,9 @@ from agent.guests.inventory import GuestKind
 from agent.metrics import rrd_records
 from agent.metrics.overview import ListedGuest, read_storages, split_record, summarize_config
 from agent.metrics.rrd_records import GuestLoad, NodeLoad
-from agent.services.monitoring.overview import guest_message, node_message, storage_message
+from agent.services.monitoring.overview import guest_message, latest_values, node_message, storage_message
 from kvorum.ids import NodeName, Vmid
-from kvorum.v1 import cluster_pb2, guest_pb2
+from kvorum.v1 import cluster_pb2, guest_pb2, status_pb2
 
 ONLINE = cluster_pb2.Node(name="nodes/n1", state=cluster_pb2.NODE_STATE_ONLINE)
 VM = b"name: web\ncores: 2\nsockets: 2\nmemory: 2048\nide2: none,media=cdrom\nscsi0: local:100/d.qcow2,size=4G\ntags: a;b\n"
@@ -98,3 +98,12 @@ def test_storage_is_active_where_usage_is_reported() -> None:
     )  # fmt: skip
     assert not storage_message(local, "n2", loads).active
     assert [storage.id for storage in read_storages(b"\xff")] == ["local"]
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_failed_node_does_not_hide_the_record_of_a_recovered_guest(order: int) -> None:
+    def status(age_s: float, **values: bytes) -> status_pb2.NodeStatus:
+        return status_pb2.NodeStatus(age_seconds=age_s, values=[{"key": key, "value": values[key]} for key in values])
+
+    nodes = [status(0.5, recovered=b"new"), status(25, recovered=b"old", left=b"old"), status(61, expired=b"old")]
+    assert latest_values(nodes[::order]) == {"recovered": b"new", "left": b"old"}
