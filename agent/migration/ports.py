@@ -4,9 +4,10 @@ The target reserves ports while preparing and releases them on success or failur
 in case the source has died. The caller passes the ports already in use on the host as `taken`.
 """
 
-from collections.abc import Collection, Sequence
+import errno
+import socket
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
-from pathlib import Path
 from typing import Self
 
 from kvorum.errors import NotFound, QuotaExceeded
@@ -39,9 +40,12 @@ class PortPool:
         held = {port for hold in others for port in hold.ports}
         free = [port for port in self.available if port not in held and port not in taken]
         if len(free) < count:
+            span = f"{self.available[0]}-{self.available[-1]}"
             raise QuotaExceeded(
                 f"{len(free)} of {len(self.available)} migration ports are free, {count} are needed",
-                remedy="wait for other migrations to this node to finish",
+                remedy="wait for other migrations to this node to finish"
+                if held
+                else f"stop the programs that use TCP ports {span} on the target; 'ss -tanp' lists them",
             )
         made = PortReservation(owner, tuple(free[:count]), now + hold_s)
         return replace(self, holds=(*others, made)), made
@@ -60,20 +64,17 @@ class PortPool:
         return replace(self, holds=tuple(hold for hold in self.holds if hold.owner != owner))
 
 
-def listening(tables: Sequence[str]) -> frozenset[int]:
-    """Parse the TCP ports in use from the text of /proc/net/tcp and tcp6.
-
-    Sockets in TIME_WAIT (06) are ignored because QEMU listens with SO_REUSEADDR.
-    """
-    ports = set()
-    for table in tables:
-        for line in table.splitlines()[1:]:
-            fields = line.split()
-            if len(fields) > 3 and fields[3] != "06":
-                ports.add(int(fields[1].rpartition(":")[2], 16))
-    return frozenset(ports)
+def ports_in_use(ports: Iterable[int] = MIGRATION_PORTS) -> frozenset[int]:
+    """Return the TCP ports that QEMU could not listen on. Reading /proc/net/tcp takes longer the more memory a host has."""
+    return frozenset(port for port in ports for family in (socket.AF_INET, socket.AF_INET6) if _is_taken(family, port))
 
 
-def read_listening(proc: Path = Path("/proc/self/net")) -> frozenset[int]:
-    """Return the TCP ports in use in this network namespace."""
-    return listening([(proc / name).read_text() for name in ("tcp", "tcp6") if (proc / name).exists()])
+def _is_taken(family: socket.AddressFamily, port: int) -> bool:
+    try:
+        with socket.socket(family) as probe:
+            # As QEMU does. Sockets in TIME_WAIT then do not count, and the probe obstructs nobody.
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            probe.bind(("", port))
+    except OSError as error:
+        return error.errno == errno.EADDRINUSE
+    return False

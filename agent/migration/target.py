@@ -23,7 +23,7 @@ from agent.guests.power import check_lease
 from agent.guests.volume_activation import activate_guest
 from agent.hypervisors.capabilities import DirtyBitmaps
 from agent.hypervisors.driver import Guest, RunState
-from agent.migration.ports import PortPool, read_listening
+from agent.migration.ports import PortPool, ports_in_use
 from agent.storage.users import VolumeInUse
 from kvorum.config import GuestConfig
 from kvorum.errors import Fenced, KvorumError, NoQuorum, NotFound, Refused, Timeout, Unreachable
@@ -65,7 +65,7 @@ class TargetContext:
     connect_nics: Callable[[GuestFile], Awaitable[None]]
     # Returns once the incoming VM's process and tap devices exist.
     wait_for_process: Callable[[Vmid], Awaitable[None]]
-    listening: Callable[[], frozenset[int]] = read_listening
+    listening: Callable[[], frozenset[int]] = ports_in_use
     monotonic: Callable[[], float] = time.monotonic
     wall: Callable[[], float] = time.time
     ports: PortPool = field(default_factory=PortPool)

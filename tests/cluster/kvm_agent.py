@@ -13,7 +13,7 @@ from typing import Any
 from agent.hypervisors.driver import Guest, ObservedState, Permit, Volume
 from agent.hypervisors.kvm.domain_xml import KvmHost
 from agent.hypervisors.kvm.driver import KvmDriver
-from agent.migration import libvirt_job, ports, relays, tunnel
+from agent.migration import libvirt_job, relays, tunnel
 from agent.migration.streams import ByteStream, SocketStream
 from agent.storage.sources import FileSource
 from kvorum.config.guest import GuestConfig
@@ -73,7 +73,10 @@ class Agent:
             case "events":
                 return self.events
             case "listening":
-                return sorted(ports.read_listening())
+                tables = (Path(f"/proc/self/net/{name}").read_text() for name in ("tcp", "tcp6"))
+                rows = [line.split() for table in tables for line in table.splitlines()[1:]]
+                # State 06 is TIME_WAIT.
+                return sorted({int(row[1].rpartition(":")[2], 16) for row in rows if row[3] != "06"})
             case _:
                 return await self.migration(method, vmid, given)
         return None

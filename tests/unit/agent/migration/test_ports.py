@@ -1,18 +1,13 @@
 """Reservation and release of migration ports."""
 
+import socket
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agent.migration.ports import RESERVATION_S, PortPool, listening
+from agent.migration.ports import RESERVATION_S, PortPool, ports_in_use
 from kvorum.errors import NotFound, QuotaExceeded
-
-TABLE = """\
-  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode
-   0: 0100007F:EA60 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 1 1
-   1: 0100007F:EA61 0100007F:1F90 01 00000000:00000000 00:00000000 00000000     0        0 2 1
-   2: 0100007F:EA62 0100007F:1F90 06 00000000:00000000 00:00000000 00000000     0        0 0 3
-"""
 
 
 def test_the_lowest_free_ports_are_given() -> None:
@@ -38,12 +33,26 @@ def test_hold_expires_unless_renewed() -> None:
 def test_exhausted_pool_raises_quota_exceeded() -> None:
     ports, hold = PortPool().hold("a", 51, now=0.0)
     assert (hold.ports[0], hold.ports[-1]) == (60000, 60050)
-    with pytest.raises(QuotaExceeded, match="0 of 51"):
+    with pytest.raises(QuotaExceeded, match="0 of 51") as refused:
         ports.hold("b", 1, now=0.0)
+    assert "other migrations" in refused.value.remedy
 
 
-def test_ports_in_use_are_read_from_the_kernels_table() -> None:
-    assert listening([TABLE, ""]) == {60000, 60001}
+def test_ports_of_other_programs_are_not_blamed_on_migrations() -> None:
+    with pytest.raises(QuotaExceeded) as refused:
+        PortPool().hold("a", 2, now=0.0, taken=range(60001, 60051))
+    assert "programs that use TCP ports 60000-60050" in refused.value.remedy
+
+
+@pytest.mark.parametrize(("family", "host"), [(socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1")])
+def test_listeners_and_outgoing_connections_take_a_port(family, host) -> None:
+    server = socket.create_server((host, 0), family=family)
+    with server, socket.create_connection(server.getsockname()[:2]) as client:
+        ports = [server.getsockname()[1], client.getsockname()[1]]
+        assert ports_in_use(ports) == {*ports}
+        # This leaves the server's port in TIME_WAIT.
+        server.accept()[0].close()
+    assert not ports_in_use(ports[:1])
 
 
 ACTIONS = st.lists(
