@@ -62,8 +62,9 @@ def initial(fsid: str, size: int, min_size: int, *, is_single_host: bool) -> str
         "fsid": fsid,
         **{f"auth_{kind}_required": "cephx" for kind in ("client", "cluster", "service")},
         "auth_allow_insecure_global_id_reclaim": "false",
-        # The default includes `restful`, which cannot load on Debian 13.
+        # `restful`, which is on by default, cannot load on Debian 13. Each attempt would be reported as a crash.
         "mgr_initial_modules": "iostat",
+        "mgr_disabled_modules": "restful",
         "mon_allow_pool_delete": "true",
         "osd_pool_default_size": str(size),
         "osd_pool_default_min_size": str(min_size),
@@ -96,6 +97,18 @@ def with_networks(text: str, public: str, cluster: str) -> str:
     if ":" in public:
         values |= {"ms_bind_ipv4": "false", "ms_bind_ipv6": "true"}
     return with_values(text, "global", {key: value for key, value in values.items() if value})
+
+
+def check_new_networks(text: str, public: str, cluster: str, addresses: list[str]) -> None:
+    """Raise InvalidInput if a running cluster would get a network in which this node has none of its `addresses`."""
+    for field, key, new in (("network", "public_network", public), ("cluster_network", "cluster_network", cluster)):
+        is_changed = new and new != get(text, key)
+        if get(text, "mon_host") and is_changed and not address_in(new, addresses):
+            raise InvalidInput(
+                f"this node has no address in {new}, so its OSDs could not start again",
+                field=field,
+                remedy="give every Ceph node an address there first",
+            )
 
 
 def parse_network(text: str, field: str) -> str:

@@ -14,7 +14,6 @@ from agent.store.cluster_lock import cluster_lock
 from agent.system import systemd
 from agent.tasks import TaskHandle
 from kvorum.errors import AlreadyExists, InvalidInput, NotFound, Refused, Unreachable
-from kvorum.node import write_atomically
 from kvorum.v1 import ceph_pb2 as pb
 
 from . import conf, host, reports, upkeep
@@ -22,8 +21,6 @@ from .cluster import DATA, TIMEOUT_S, Ceph, wait_for, write_keyring
 from .setup import new_keyring
 
 FORCE = "wait until Ceph has recovered, or accept the risk with --force"
-_MANAGER_PATH = Path("/etc/ceph/mgr-python")
-_MANAGER_DROP_IN = Path("/etc/systemd/system/ceph-mgr@.service.d/kvorum.conf")
 _CAPS = {
     "mgr": ["mon", "allow profile mgr", "osd", "allow *", "mds", "allow *"],
     "mds": ["mon", "allow profile mds", "osd", "allow rwx", "mds", "allow *"],
@@ -73,8 +70,6 @@ async def create(ceph: Ceph, guests: OperationContext, handle: TaskHandle, reque
             keyring = await ceph.raw("auth get-or-create", entity=daemon, caps=_CAPS[kind])
             write_keyring(host.directory(daemon) / "keyring", keyring)
             shutil.chown(host.directory(daemon), "ceph", "ceph")
-        if kind == "mgr":
-            await _let_modules_load()
         await host.systemctl("enable", host.unit(daemon))
         await start(ceph, handle, [daemon])
         await wait_until_running(ceph, [daemon])
@@ -82,13 +77,6 @@ async def create(ceph: Ceph, guests: OperationContext, handle: TaskHandle, reque
     if is_first:
         # As in Proxmox VE. Without a manager, Ceph reports neither usage nor the state of the data.
         await create(ceph, guests, handle, pb.CreateCephDaemonRequest(type="mgr"))
-
-
-async def _let_modules_load() -> None:
-    """Install deferred_bcrypt.py. The copy keeps working if Kvorum is removed."""
-    write_atomically(_MANAGER_PATH / "bcrypt.py", Path(__file__).with_name("deferred_bcrypt.py").read_bytes())
-    write_atomically(_MANAGER_DROP_IN, f"[Service]\nEnvironment=PYTHONPATH={_MANAGER_PATH}\n".encode())
-    await host.systemctl("daemon-reload")
 
 
 async def _make_monitor(ceph: Ceph, handle: TaskHandle, daemon: str, wanted: str) -> None:

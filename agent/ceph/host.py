@@ -7,6 +7,7 @@ import re
 import shutil
 import socket
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -17,12 +18,21 @@ from agent.host.commands import run
 from agent.storage.host_disks import HostDisk, find_disk, require_empty
 from agent.system import systemd
 from kvorum.errors import KvorumError, Refused
+from kvorum.node import write_atomically
 
 from . import conf, rules
 from .cluster import DATA, LOCAL_CONFIG, TIMEOUT_S, Ceph, write_keyring
 from .plan import DiskFacts, HostFacts
 
 TYPES = ("mon", "mgr", "mds", "osd")
+_MANAGER_PATH = Path("/etc/ceph/mgr-python")
+# At a shutdown, the monitor outlasts the OSDs. Otherwise writes would wait for the other monitors' election, because only
+# a quorum can hand the OSDs' placement groups over.
+_DROP_INS = {
+    "mon": "[Service]\nExecStop=/bin/sleep 10\n",
+    "osd": "[Unit]\nAfter=ceph-mon.target\n",
+    "mgr": f"[Service]\nEnvironment=PYTHONPATH={_MANAGER_PATH}\n",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,6 +136,15 @@ async def prepare(ceph: Ceph, kind: str, *, is_first: bool = False) -> None:
     if not is_first and not (path := LOCAL_CONFIG.with_name("ceph.client.crash.keyring")).exists():
         caps = ["mon", "profile crash", "mgr", "profile crash"]
         write_keyring(path, await ceph.raw("auth get-or-create", entity="client.crash", caps=caps))
+    # Debian's package leaves this to root, so ceph-crash would post the same first report for ever.
+    with suppress(FileNotFoundError):
+        shutil.chown(DATA / "crash/posted", "ceph", "ceph")
+    if kind == "mgr":
+        # A copy keeps working if Kvorum is removed.
+        write_atomically(_MANAGER_PATH / "bcrypt.py", Path(__file__).with_name("manager_workarounds.py").read_bytes())
+    if kind in _DROP_INS:
+        write_atomically(Path(f"/etc/systemd/system/ceph-{kind}@.service.d/kvorum.conf"), _DROP_INS[kind].encode())
+        await systemctl("daemon-reload")
 
 
 async def require_unused(guests: OperationContext, disks: Sequence[HostDisk]) -> None:

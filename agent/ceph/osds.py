@@ -204,14 +204,14 @@ async def _stop_for_replacement(ceph: Ceph, handle: TaskHandle, osd: rules.Json)
         handle.undo(partial(daemons.start, ceph, handle, [daemon]))
         await daemons.wait_until_running(ceph, [daemon], is_running=False)
 
-    async def is_reported() -> bool:
-        """Return whether the placement groups' states are from after the OSD stopped."""
-        groups = await ceph.ask("pg dump", dumpcontents=["pgs_brief"])
-        return not any(osd["osd"] in one["acting"] or "peering" in one["state"] for one in groups["pg_stats"])
+    async def settled_groups() -> rules.Json:
+        dump: rules.Json = await ceph.ask("pg dump", dumpcontents=["pgs_brief"])
+        return dump if rules.have_taken_over(dump["pg_stats"], osd["osd"]) else {}
 
     try:
-        await wait_for(is_reported, "the other OSDs to take over", timeout_s=60.0)
-        problem = rules.loss_problem(*await ceph.ask_all("status", "osd dump"))
+        dump = await wait_for(settled_groups, "the other OSDs to take over", timeout_s=60.0)
+        status, osdmap = await ceph.ask_all("status", "osd dump")
+        problem = rules.loss_problem(status, osdmap, dump["pg_stats"])
     except Timeout as error:
         problem = error.message
     if problem:

@@ -1,7 +1,9 @@
 """Pools and file systems, and the storages on them."""
 
+import asyncio
 import json
-from collections.abc import Mapping, Sequence
+import logging
+from collections.abc import Iterable, Mapping, Sequence
 
 from agent.datacenter import storage_config
 from agent.guests.context import OperationContext
@@ -11,14 +13,18 @@ from agent.storage.schema import make_section
 from agent.tasks import TaskHandle
 from kvorum.config import Section
 from kvorum.config.options.storage import setting
-from kvorum.errors import AlreadyExists, InvalidInput, NotFound, Refused
+from kvorum.errors import AlreadyExists, InvalidInput, KvorumError, NotFound, Refused
 from kvorum.ids import parse_storage_id
 from kvorum.v1 import ceph_pb2 as pb
 
 from . import conf, rules, upkeep
 from .cluster import TIMEOUT_S, Ceph, wait_for
 
+log = logging.getLogger(__name__)
+
 PG_NUM = 32
+# Less than a client waits for the request.
+REVOKE_S = 8.0
 _NEW = {"pg_autoscale_mode": "on", "application": "rbd"}
 PoolRequest = pb.CreateCephPoolRequest | pb.UpdateCephPoolRequest
 
@@ -66,7 +72,24 @@ async def update(ceph: Ceph, guests: OperationContext, handle: TaskHandle, reque
     )
     if request.add_storage:
         await _require_free_id(guests, request.name)
+    if wanted := settings.get("application"):
+        uses = await ceph.ask("osd pool application get", pool=request.name)
+        if uses and wanted not in uses:
+            raise Refused(f"pool {request.name} is for {', '.join(uses)}", remedy=f"create another pool for {wanted}")
+
+    async def restore() -> None:
+        # Ceph omits the settings that are 0.
+        for key in settings:
+            if key != "application":
+                await _set(ceph, request.name, key, str(present.get(key, 0)))
+        handle.log("restored the earlier settings")
+
+    handle.undo(restore)
     await _apply(ceph, guests, handle, request, settings)
+
+
+async def _set(ceph: Ceph, name: str, key: str, value: str) -> None:
+    await ceph.ask("osd pool set", pool=name, var=key, val=value, yes_i_really_mean_it=(key, value) == ("size", "1"))
 
 
 async def _apply(
@@ -78,9 +101,7 @@ async def _apply(
         if key == "application":
             await ceph.ask("osd pool application enable", pool=name, app=value)
         else:
-            await ceph.ask(
-                "osd pool set", pool=name, var=key, val=value, yes_i_really_mean_it=(key, value) == ("size", "1")
-            )
+            await _set(ceph, name, key, value)
     handle.commit()
     if request.add_storage:
 
@@ -109,6 +130,20 @@ async def with_login(ceph: Ceph, name: str, kind: str, options: Mapping[str, str
     user = "-".join(["kvorum", kind, *wanted])
     keyring = await ceph.raw("auth get-or-create", entity=f"client.{user}", caps=caps)
     return found | {"username": user, "keyring": keyring.decode()}
+
+
+async def revoke_login(ceph: Ceph, removed: Section, others: Iterable[Section]) -> None:
+    """Delete the key that `with_login` made for a removed storage, unless another storage has it too."""
+    user = removed.get("username", "")
+    is_own = user.startswith(f"kvorum-{removed.type}-") and upkeep.storages_on(ceph, [removed])
+    if not is_own or any(one.get("username") == user for one in others):
+        return
+    # A storage must also be removable when Ceph is gone.
+    try:
+        async with asyncio.timeout(REVOKE_S):
+            await ceph.ask("auth rm", entity=f"client.{user}")
+    except (KvorumError, TimeoutError):
+        log.warning("Ceph still has the key of storage %s; run 'ceph auth rm client.%s'", removed.id, user)
 
 
 async def _add_storage(

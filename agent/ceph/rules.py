@@ -106,15 +106,23 @@ def recovery_problem(status: Json) -> str:
     return "; ".join(found)
 
 
-def loss_problem(status: Json, osdmap: Json) -> str:
-    """Return why an OSD that is down may hold the only copy of some data, or ""."""
+def have_taken_over(groups: Iterable[Json], osd: int) -> bool:
+    """Return whether the placement groups of `pg dump` have settled since this OSD stopped."""
+    return not any(osd in one["acting"] or re.search("peering|activating", one["state"]) for one in groups)
+
+
+def loss_problem(status: Json, osdmap: Json, groups: Iterable[Json]) -> str:
+    """Return why an OSD that is down may hold the only copy of some data, or "".
+
+    `groups` are from `pg dump`, because their states in `status` are seconds older.
+    """
     if single := [pool["pool_name"] for pool in osdmap["pools"] if pool["size"] == 1]:
         return f"pool {single[0]} has only one copy"
     if count := status["pgmap"].get("unfound_objects"):
         return f"{count} objects are on no running OSD"
     if not status["mgrmap"]["available"]:
         return "no manager reports the state of the data"
-    count = _groups(status, without=("active",))
+    count = sum("stale" in one["state"] or "active" not in one["state"].split("+") for one in groups)
     return f"{count} placement groups are not active" if count else ""
 
 

@@ -58,6 +58,7 @@ async def init(context: AgentContext, request: pb.InitCephRequest) -> None:
     private = conf.parse_network(request.cluster_network, "cluster_network")
     async with cluster_lock(context.paths.clusterfs_socket, "ceph-init"):
         if ceph := await managed(context, linearizable=True):
+            conf.check_new_networks(ceph.config, public, private, await host.addresses())
             await ceph.change_config(lambda text: _changed(text, request, public, private), "change the defaults")
             return
         size = request.size or 3

@@ -115,8 +115,8 @@ async def _prepare_update(
     return edit, await try_change(context, stored, changed, options, delete_keys)
 
 
-async def remove_storage(context: OperationContext, id_: str, *, is_forced: bool = False) -> None:
-    """Remove a storage definition, keeping its data. Raises Refused if guests use it, unless `is_forced`."""
+async def remove_storage(context: OperationContext, id_: str, *, is_forced: bool = False) -> Section:
+    """Remove and return a storage definition, keeping its data. Raises Refused if guests use it, unless `is_forced`."""
 
     def edit(config: SectionConfig) -> tuple[Section, SectionConfig]:
         if find(config, id_) is LOCAL:
@@ -140,6 +140,7 @@ async def remove_storage(context: OperationContext, id_: str, *, is_forced: bool
     before = Storages.parse(content, context.node())
     if id_ in before.ids():
         await disconnect(before.driver(id_))
+    return section
 
 
 def find(config: SectionConfig, id_: str) -> Section:

@@ -28,7 +28,7 @@ def lab():
 
 
 def ceph(node, line):
-    return json.loads(node.run(["ceph", "--format", "json", *line.split()]).stdout or "null")
+    return json.loads(node.run(["ceph", "--format", "json", *line.split()]).stdout.strip() or "null")
 
 
 def get(node, path, *options):
@@ -88,6 +88,7 @@ def test_an_interrupted_setup_is_finished_by_repeating_it(lab):
         (f"n{n}", "up") for n in (1, 2, 3)
     ]
     assert result(n1, f"{INIT} --dry-run")["steps"] == []
+    assert "no address in" in refusal(n1, "api create /nodes/n1/ceph/init network=192.0.2.0/24")
     assert ceph(n2, "mon dump")["mons"][2]["public_addrs"]["addrvec"][1]["addr"].endswith(":6789")
     assert [code for code in ceph(n2, "health")["checks"] if code != "MON_DISK_LOW"] == []
     for node in lab.nodes:
@@ -124,12 +125,19 @@ def test_pools_flags_and_file_systems(lab):
     assert "nowhere" in refusal(n1, "ceph pool create two crush_rule=nowhere")
     kvorum(n1, "ceph pool create two size=2 pg_num=8 target_size=1M --add-storage")
     kvorum(n1, "ceph pool set two min_size=1 --allow-min-size-one")
+    assert "is for rbd" in refusal(n1, "ceph pool set two size=3 min_size=2 application=rgw")
+    assert "nowhere" in refusal(n1, "ceph pool set two size=3 min_size=2 crush_rule=nowhere target_size=2M")
     pool = get(n1, "/nodes/n1/ceph/pool/two/status", "verbose=1")
     assert (pool["size"], pool["min_size"], pool["target_size"], pool["application"]) == (2, 1, "1048576", "rbd")
     n1.run(["rbd", "create", "--size", "1", "two/image"])
     assert "holds image" in refusal(n1, "ceph pool destroy two --remove-storages")
     n1.run(["rbd", "rm", "two/image"])
     assert "no pool absent" in refusal(n1, "storage add cold --type rbd pool=absent")
+    for name, options in (("same", "pool=ceph"), ("other", "pool=two data-pool=ceph")):
+        kvorum(n1, f"storage add {name} --type rbd {options}")
+        kvorum(n1, f"storage remove {name}")
+    users = {one["entity"] for one in ceph(n1, "auth ls")["auth_dump"] if "kvorum" in one["entity"]}
+    assert users == {"client.kvorum-rbd-ceph", "client.kvorum-rbd-two"}
     kvorum(n1, "storage add cold --type rbd pool=ceph data-pool=two")
     ceph(n1, "osd pool set two nodelete 1")
     assert "nodelete" in refusal(n1, "ceph pool destroy two --remove-storages")

@@ -47,6 +47,8 @@ def test_a_failed_encrypted_disk_is_replaced_and_survives_a_reboot(host):
         ceph.note("rebooted")
         summary = ceph.summary_until(host, lambda one: one["osds_up"] == 3 and not one["recovery"], "the OSDs")
         assert not [one for one in summary["warnings"] if one["code"].startswith("MGR_")]
+        assert host.run("find /var/lib/ceph/crash -name meta") == ""
+        host.run("runuser -u ceph -- test -w /var/lib/ceph/crash/posted")
 
 
 def test_db_device_removal_and_file_system(host):

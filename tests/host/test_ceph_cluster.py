@@ -11,8 +11,8 @@ from host.machine import wait_for
 
 pytestmark = pytest.mark.timeout(10800)
 
-# In the hosts' time. A write waits while the monitors elect a leader or the OSDs peer, but not for a host to boot.
-PAUSE_MAX_S = 30
+# In the hosts' time. A write waits while the OSDs peer, but not for the monitors' election, which takes over 10 s.
+PAUSE_MAX_S = 8
 # Logs when each of the guest's writes is first seen. It runs on every host, so that one is always watching.
 WATCH = f"""
 import re, time, rados, rbd
@@ -109,3 +109,4 @@ def test_rolling_reboot(hosts):
         assert len({boot for _, boot, _ in lines}) == 1 and pause_s < PAUSE_MAX_S
         assert n1.run("grep -l 'osd set-group' /var/log/ceph/ceph.audit.log")
         ceph.summary_until(n1, lambda one: "OSD_FLAGS" not in str(one["warnings"]), "the end of noout")
+        assert [host.run("find /var/lib/ceph/crash -name meta") for host in hosts] == [""] * len(hosts)

@@ -64,7 +64,12 @@ class StorageService(storage_pb2_grpc.StorageServiceServicer):
         return pb.UpdateStorageResponse(storage=_message(section))
 
     async def DeleteStorage(self, request: pb.DeleteStorageRequest, context: Any) -> pb.DeleteStorageResponse:
-        await storage_config.remove_storage(self._host, request.storage, is_forced=request.force)
+        section = await storage_config.remove_storage(self._host, request.storage, is_forced=request.force)
+        # After a forced removal, running guests may still need the key.
+        if section.type in ("rbd", "cephfs") and not request.force and (ceph := await managed(self._context)):
+            from agent.ceph import pools
+
+            await pools.revoke_login(ceph, section, (await storage_config.load(self._host))[0])
         return pb.DeleteStorageResponse()
 
 

@@ -172,6 +172,15 @@ def test_usable_space_is_what_greedy_placement_reaches(seed):
     assert abs(rules.usable_bytes(sizes, copies) - stored * rules.NEARLY_FULL) <= 1
 
 
+def test_a_running_cluster_gets_no_network_that_the_node_is_not_in():
+    own = ["10.0.0.1/24", "10.1.0.1/24"]
+    conf.check_new_networks(PROXMOX, "10.0.0.0/24", "10.1.0.0/24", own)
+    conf.check_new_networks("[global]\n", "10.9.0.0/24", "", own)
+    for networks in (("10.9.0.0/24", ""), ("", "10.9.0.0/24")):
+        with pytest.raises(InvalidInput, match=r"no address in 10\.9"):
+            conf.check_new_networks(PROXMOX, *networks, own)
+
+
 def test_pool_settings():
     present = {"size": 3, "min_size": 2}
     assert [*rules.pool_settings({"pg_num": "8", "size": "4"}, present, allows_one=False)] == [
@@ -201,11 +210,17 @@ def test_recovery_ignores_flags_and_scrubs():
 
 def test_a_down_osd_may_hold_the_only_copy():
     pools = {"pools": [{"pool_name": "a", "size": 3}]}
-    assert not rules.loss_problem(status("active+undersized+degraded"), pools)
-    assert rules.loss_problem(status("undersized+peered"), pools) and rules.loss_problem(
-        status(unfound_objects=1), pools
-    )
-    assert rules.loss_problem(status("active+clean"), {"pools": [{"pool_name": "a", "size": 1}]})
+    assert rules.loss_problem(status(unfound_objects=1), pools, [])
+    assert rules.loss_problem(status("active+clean"), {"pools": [{"pool_name": "a", "size": 1}]}, [])
+    # The states in the status lag behind, for better or worse.
+    assert not rules.loss_problem(status("stale+active+clean"), pools, [{"state": "active+undersized+degraded"}])
+    assert rules.loss_problem(status("active+clean"), pools, [{"state": "undersized+peered"}])
+
+
+def test_groups_have_taken_over_once_they_have_peered_without_the_osd():
+    assert rules.have_taken_over([{"state": "active+undersized", "acting": [1, 2]}], 0)
+    for state, acting in (("active+clean", [0, 1]), ("peering", [1]), ("activating+undersized", [1])):
+        assert not rules.have_taken_over([{"state": state, "acting": acting}], 0)
 
 
 @pytest.mark.parametrize(("used", "note"), [(255, "in 100% of"), (256, "does not fit")])
