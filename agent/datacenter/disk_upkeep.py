@@ -4,19 +4,22 @@ import asyncio
 import os
 import re
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+from operator import methodcaller
 from pathlib import Path
 
 from agent.guests.context import OperationContext
 from agent.guests.volume_references import format_uses, uses_of_storage
 from agent.replication.selection import load_config
-from agent.storage import host_disks, mounts, system_mirror, zfs_upkeep
+from agent.storage import arrays, host_disks, mounts, system_mirror, zfs_upkeep
 from agent.storage.disk_setup import plan_removal, pool_paths, storages_on
 from agent.storage.drivers import lvm
 from agent.storage.environment import local_lock
 from agent.storage.host_disks import HostDisk
 from agent.storage.host_pools import HostPool, list_pools
 from agent.storage.mirror_plan import Replacement, plan_replacement
+from agent.storage.trash_records import TrashRecords, items_on
 from agent.storage.zpool_status import read_status
 from agent.tasks import TaskHandle
 from kvorum.config import Section
@@ -45,7 +48,8 @@ async def check_wipe(context: OperationContext, disk: HostDisk) -> None:
     parts = {one.path for one in await host_disks.with_partitions(disk)}
     # A volume group without active volumes, an exported pool or an unmounted directory does not hold its disk open.
     pools = [HostPool("zfs", name) for name in await host_disks.zfs_labels(disk)]
-    for pool in (*await list_pools("lvm"), *await list_pools("directory")):
+    groups = await list_pools("lvm")
+    for pool in (*groups, *await list_pools("directory")):
         if parts & set(await _devices(pool)):
             pools.append(pool)
     imported = {one.name for one in await list_pools("zfs")}
@@ -55,6 +59,11 @@ async def check_wipe(context: OperationContext, disk: HostDisk) -> None:
             if parts & set(await _devices(pool, ("ONLINE", "AVAIL"))):
                 raise Refused(f"{disk.path} belongs to ZFS pool {pool.name}", remedy="take it out with 'zpool remove'")
         elif used := await _storages(context, pool):
+            if sum(one.name == pool.name for one in groups) > 1:
+                raise Refused(
+                    f"two volume groups are named {pool.name}, so {disk.path} may hold storage '{used[0].id}'",
+                    remedy="find the foreign one with 'pvs -o +vg_uuid', and run 'vgrename UUID NEW-NAME'",
+                )
             raise Refused(
                 f"{disk.path} holds storage '{used[0].id}'", remedy="remove its pool with 'kvorum disk remove-pool'"
             )
@@ -120,6 +129,8 @@ async def remove_pool(context: OperationContext, handle: TaskHandle, removal: Re
         for command in plan_removal(pool, with_group=removal.cleanup_disks):
             await host_disks.run_logged(handle, command)
         for section in sections:
+            if pool.type != "directory" or removal.cleanup_disks:
+                await _drop_trash_records(context, handle, section)
             if removal.cleanup_config:
                 await _withdraw(context, handle, section)
             else:
@@ -134,6 +145,15 @@ async def remove_pool(context: OperationContext, handle: TaskHandle, removal: Re
                 await host_disks.wipe(handle, disk)
             except NotFound:
                 handle.warn(f"{path} was not wiped, because it is not a disk of this node")
+
+
+async def _drop_trash_records(context: OperationContext, handle: TaskHandle, section: Section) -> None:
+    """Remove the records of the volumes that were in the trash of a destroyed storage."""
+    records = TrashRecords(context.store)
+    for entry, volume in items_on(await records.all(), context.node(), section.id):
+        with suppress(NotFound):
+            await records.change(entry.id, methodcaller("without", volume))
+            handle.log(f"removed {volume.volid} from trash entry {entry.id}")
 
 
 async def _withdraw(context: OperationContext, handle: TaskHandle, section: Section) -> None:
@@ -197,10 +217,14 @@ async def check_mirror_replacement(context: OperationContext, disk: HostDisk, ol
 async def replace_in_mirror(context: OperationContext, handle: TaskHandle, disk: HostDisk, old: str) -> None:
     async with local_lock("disk setup"):
         plan, script = await check_mirror_replacement(context, disk, old)
+        sequence = await asyncio.to_thread(arrays.disk_sequence, plan.old)
         handle.commit()
         paths = await system_mirror.replace(handle, plan, script, disk.serial)
     await system_mirror.finish(handle, plan, paths)
-    if plan.old:
+    if await asyncio.to_thread(arrays.disk_sequence, plan.old) != sequence:
+        # A rebuild takes hours, so another disk may have this name by now.
+        handle.warn(f"the old disk {plan.old} was detached and is not wiped; do not boot with it")
+    elif plan.old:
         try:
             # An administrator may have added a partition behind those of the mirror.
             await wipe(context, handle, await host_disks.find_disk(plan.old))

@@ -204,9 +204,9 @@ def run_blocking(
 
 
 def last_line(output: bytes) -> str:
-    """Return the last non-blank line."""
+    """Return the last line that is neither blank nor a pointer to `--help`, which follows the cause of an error."""
     lines = [line.strip() for line in output.decode(errors="replace").splitlines()]
-    return next((line for line in reversed(lines) if line), "")
+    return next((line for line in reversed(lines) if line and "--help' for more" not in line), "")
 
 
 def _subprocess_options(

@@ -86,6 +86,11 @@ def btrfs_file_systems() -> list[Btrfs]:
     return found
 
 
+def disk_sequence(path: str) -> str:
+    """Return the number that the kernel gave a disk when it was attached, or an empty string if it is gone."""
+    return _text(SYSFS / "block" / Path(path).name / "diskseq")
+
+
 def _disk_of(link: Path) -> str:
     device = link.resolve()
     return f"/dev/{device.parent.name if (device / 'partition').exists() else device.name}"

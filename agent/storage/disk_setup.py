@@ -1,5 +1,6 @@
 """Pure planning of the commands that turn empty disks into a storage, and of those that remove one."""
 
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -14,6 +15,8 @@ from .host_pools import HostPool
 from .mounts import Mount
 
 _MINIMUM_DISKS = {"single": 1, "mirror": 2, "raid10": 4, "raidz": 3, "raidz2": 4, "raidz3": 5}
+# See "Valid names" in lvm(8).
+_RESERVED_VOLUME = re.compile(r"^(snapshot|pvmove)|_([ct](data|meta)|[mr]image|mlog|pmspare|rmeta|vorigin|vdata)")
 # By type: the choices of each option.
 _OPTIONS: Mapping[str, Mapping[str, tuple[str, ...]]] = {
     "lvm": {},
@@ -69,6 +72,8 @@ def plan_setup(kind: str, name: str, devices: Sequence[str], options: Mapping[st
     group = ["vgcreate", name, *devices]
     if kind == "lvm":
         return SetupPlan([group], kind, {"vgname": name})
+    if reserved := _RESERVED_VOLUME.search(name):
+        raise InvalidInput(f"LVM reserves {reserved[0]!r} in a pool's name", field="name", remedy="choose another name")
     # The remaining space allows repairing or extending the pool's metadata.
     pool = ["lvcreate", "--type", "thin-pool", "--extents", "98%FREE", "--name", name, name]
     return SetupPlan([group, pool], kind, {"vgname": name, "thinpool": name})

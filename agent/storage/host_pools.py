@@ -58,14 +58,15 @@ async def list_pools(type_: str) -> list[HostPool]:
 
 
 async def _volume_groups() -> list[HostPool]:
-    groups: dict[str, list[PoolDevice]] = {}
-    for row in await report("pv", "vg_name,pv_name,pv_size,pv_used"):
+    # A disk from another host may bring a second group with the same name.
+    groups: dict[tuple[str, str], list[PoolDevice]] = {}
+    for row in await report("pv", "vg_name,vg_uuid,pv_name,pv_size,pv_used"):
         if row["vg_name"]:
             device = PoolDevice(row["pv_name"], int(row["pv_size"]), int(row["pv_used"]))
-            groups.setdefault(row["vg_name"], []).append(device)
+            groups.setdefault((row["vg_name"], row["vg_uuid"]), []).append(device)
     return [
         HostPool("lvm", name, sum(one.size_bytes for one in pvs), sum(one.used_bytes for one in pvs), pvs)
-        for name, pvs in sorted(groups.items())
+        for (name, _), pvs in sorted(groups.items())
     ]
 
 

@@ -52,6 +52,13 @@ def plan_replacement(arrays: Sequence[MdArray], new: str, old: str) -> Replaceme
     complete = set.intersection(*(array.working_disks for array in arrays))
     if old and old not in members:
         raise Refused(f"{old} is not in the system mirror", remedy="do not name an old disk that has been removed")
+    spares = {one.disk for array in arrays for one in array.members if "spare" in one.flags} - {new}
+    if spares and any(array.rebuilt is not None for array in arrays):
+        raise Refused(f"{min(spares)} is being rebuilt in the system mirror", remedy="wait until that has ended")
+    if not old and (new in members or any(array.missing for array in arrays)):
+        # A disk that has failed in one array is taken out of the others too.
+        failed = members - complete - spares - {new}
+        old = min(failed) if len(failed) == 1 else ""
     # The kernel finishes the copy of an interrupted replacement, but leaves the old disk in the arrays.
     is_copied = old and len(complete) > 1 and not any(old in array.working_disks for array in arrays)
     if new in complete and not is_copied:
@@ -64,11 +71,8 @@ def plan_replacement(arrays: Sequence[MdArray], new: str, old: str) -> Replaceme
         )
     if not complete - {old}:
         raise Refused(f"{old} is the only working disk of the system mirror", remedy="first replace the other disk")
-    if not old and new not in members:
-        if not any(array.missing for array in arrays):
-            raise Refused("no disk of the system mirror has failed", remedy="name the disk to replace")
-        # A disk that has failed in one array is taken out of the others too.
-        old = min(members - complete) if len(members - complete) == 1 else ""
+    if not old and new not in members and not any(array.missing for array in arrays):
+        raise Refused("no disk of the system mirror has failed", remedy="name the disk to replace")
     return Replacement(arrays, min(complete - {old, new}), new, old, is_resumed=new in members)
 
 

@@ -35,7 +35,9 @@ async def lvm(*command: str) -> bytes:
 
 async def report(kind: str, fields: str, *selection: str) -> list[Row]:
     """Return the rows of `lvs`, `vgs` or `pvs` (`kind` lv, vg or pv), with sizes in bytes."""
-    output = await lvm(f"{kind}s", "--reportformat", "json", "--units", "b", "--nosuffix", "-o", fields, *selection)
+    # Without this setting, recent versions put their errors into the JSON.
+    form = "--reportformat", "json", "--config", "log/report_command_log=0"
+    output = await lvm(f"{kind}s", *form, "--units", "b", "--nosuffix", "-o", fields, *selection)
     return list(json.loads(output)["report"][0][kind])
 
 

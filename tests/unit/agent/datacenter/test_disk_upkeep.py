@@ -9,6 +9,7 @@ from agent.datacenter import disk_upkeep, storage_config
 from agent.storage import host_disks
 from agent.storage.host_pools import HostPool, PoolDevice
 from agent.storage.mirror_plan import Replacement
+from agent.storage.trash_records import TrashedVolume, TrashEntry, TrashRecords
 from agent.tasks.inline import InlineHandle
 from kvorum.errors import NotFound, Refused
 
@@ -75,6 +76,13 @@ async def test_a_disk_is_wiped_only_when_nothing_uses_it(disk, pools, tmp_path):
     assert not (tmp_path / "disk").read_bytes().strip(b"\0")
 
 
+async def test_a_second_volume_group_with_a_storages_name_is_not_taken_for_that_storage(disk, pools):
+    pools += [HostPool("lvm", "vg", devices=[PoolDevice(path)]) for path in ("/dev/system", f"{disk.path}p1")]
+    with pytest.raises(Refused, match="two volume groups are named vg") as caught:
+        await disk_upkeep.check_wipe(fake_host(FakeStore({"storage.cfg": "lvm: san\n\tvgname vg\n"})), disk)
+    assert "vgrename" in caught.value.remedy
+
+
 async def test_a_volume_group_on_a_guests_disk_is_kept(disk, pools):
     pools.append(HostPool("lvm", "vg", devices=[PoolDevice(f"{disk.path}p1")]))
     context = fake_host(FakeStore({"nodes/n1/qemu-server/100.conf": f"scsi0: {disk.path}\n"}))
@@ -95,6 +103,23 @@ async def test_a_replaced_system_disk_is_wiped_unless_it_holds_more(disk, pools,
     pools.append(HostPool("lvm", "vg", devices=[PoolDevice(f"{disk.path}p1")]))
     await disk_upkeep.replace_in_mirror(fake_host(FakeStore(files)), InlineHandle(), disk, disk.path)
     assert bool(output("wipefs", "--no-act", disk.path)) == is_kept
+
+
+async def test_a_disk_that_took_the_old_disks_name_during_the_rebuild_is_kept(disk, tmp_path, monkeypatch):
+    async def check(*arguments):
+        return Replacement([], "/dev/source", "/dev/new", disk.path, is_resumed=False), ""
+
+    async def rebuild(*arguments):
+        output("cp", tmp_path / "disk", tmp_path / "other")
+        output("losetup", "--detach", disk.path)
+        output("losetup", "--partscan", disk.path, tmp_path / "other")
+        output("partx", "--update", disk.path)
+        return []
+
+    monkeypatch.setattr(disk_upkeep, "check_mirror_replacement", check)
+    monkeypatch.setattr(disk_upkeep.system_mirror, "replace", rebuild)
+    await disk_upkeep.replace_in_mirror(fake_host(FakeStore({})), InlineHandle(), disk, disk.path)
+    assert output("wipefs", "--no-act", disk.path)
 
 
 @pytest.mark.parametrize(
@@ -134,3 +159,20 @@ async def test_a_removed_pools_storage_stays_on_the_other_nodes(pools, monkeypat
     await disk_upkeep.remove_pool(context, InlineHandle(), removal)
     section = (await storage_config.load(context))[0].find("tank")
     assert (commands, section and section["nodes"]) == ([["zpool", "destroy", "tank"]], left)
+
+
+async def test_a_removed_pool_takes_its_trash_entries_with_it(pools, monkeypatch):
+    async def run_logged(handle, command):
+        assert command == ["zpool", "destroy", "tank"]
+
+    monkeypatch.setattr(host_disks, "run_logged", run_logged)
+    pools.append(HostPool("zfs", "tank"))
+    context = fake_host(FakeStore({"storage.cfg": "zfspool: tank\n\tpool tank\n"}))
+    records = TrashRecords(context.store)
+    for id_, node, storage in (("0000000a", "n1", "tank"), ("0000000b", "n2", "tank"), ("0000000c", "n1", "other")):
+        names = {"volid": f"{storage}:vm-100-disk-0", "stored_as": f"{storage}:vm-100-trash-{id_}-0"}
+        volume = TrashedVolume(**names, size_bytes=1, used_bytes=1, expires_s=1, is_shared=False)
+        entry = TrashEntry(id=id_, vmid=100, node=node, deleted_s=0, volumes=(volume,))
+        await records.change(id_, lambda same: same, new=entry)
+    await disk_upkeep.remove_pool(context, InlineHandle(), disk_upkeep.Removal("zfs", "tank", "", False, False))
+    assert sorted(entry.id for entry in await records.all()) == ["0000000b", "0000000c"]

@@ -137,3 +137,8 @@ async def test_command_does_not_run_if_admission_fails(tmp_path: Path) -> None:
     with pytest.raises(PermissionError):
         await run(["touch", tmp_path / "begun"], timeout_s=30, admit=refuse)
     assert not (tmp_path / "begun").exists()
+
+
+async def test_an_error_shows_its_cause_and_not_the_pointer_to_help():
+    with pytest.raises(CommandFailed, match="unrecognized option"):
+        await run(["ls", "--no-such-option"], timeout_s=10)

@@ -83,3 +83,10 @@ def test_disk_layouts_are_validated():
     ):
         with pytest.raises(InvalidInput):
             plan_setup(kind, "tank", disks, options, "")
+
+
+@pytest.mark.parametrize("name", ["snapshots", "pvmove1", "ssd_tdata"])
+def test_a_thin_pool_name_that_lvm_reserves_is_refused_before_the_disk_is_used(name):
+    assert plan_setup("lvm", name, "a", {}, "").commands
+    with pytest.raises(InvalidInput, match="reserves"):
+        plan_setup("lvmthin", name, "a", {}, "")

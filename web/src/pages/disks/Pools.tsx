@@ -23,7 +23,7 @@ export default function Pools({ node }: { node: string }) {
         title={t`Volume groups`}
         empty={t`This node has no volume group. Create one from an unused disk under Disks.`}
         query={{ ...groups, data: groups.data?.children }}
-        rowKey={({ name }) => name}
+        rowKey={({ name, children }) => `${name}:${children.map((disk) => disk.name).join()}`}
         menu={({ name }) => [remove("lvm", name)]}
         columns={[
           { title: t`Name`, value: "name" },
