@@ -82,6 +82,14 @@ def test_older_spellings_and_keys_without_effect_are_accepted():
         (MINIMAL.replace('"sda"', '"sda", "sdb"'), "exactly one disk"),
         (MINIMAL.replace('disk-list = ["sda"]', "filter = {}"), "exactly one disk"),
         (MINIMAL.replace('["sda"]', '"sda"'), "must be a list"),
+        *(
+            (MINIMAL.replace("sda", name), f"{name!r} is not the name of a whole disk")
+            for name in ("sda1", "nvme0n1p2", "sd*", "sda, sdb", "disk/by-id/ata-X")
+        ),
+        (MINIMAL.replace(SECRET, "ü" * 256), "at most 511 bytes"),
+        (MINIMAL + STATIC + 'cidr = "fd00::5%eno1/64"', "names an interface"),
+        (MINIMAL + STATIC + 'cidr = "fd00::5/64"\ngateway = "fe80::1%eno1"', "names an interface"),
+        (MINIMAL + PINS + f'"{MAC}" = "default"', "invalid name"),
         (MINIMAL + 'filesystem = "zfs"', "'zfs' is not supported"),
         (MINIMAL + 'zfs.raid = "raid1"', "disk-setup.zfs is not supported"),
         (MINIMAL + "lvm.maxroot = nan", "size in GiB"),

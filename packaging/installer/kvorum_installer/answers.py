@@ -21,6 +21,8 @@ Interface = ipaddress.IPv4Interface | ipaddress.IPv6Interface
 
 MAX_BYTES = 65536
 MIN_PASSWORD = 8
+# The limit of crypt(3).
+MAX_PASSWORD_BYTES = 511
 BOND_MODES = ("active-backup", "802.3ad")
 PINNING = "network.interface-name-pinning"
 SIZES = ("hdsize", "swapsize", "maxroot", "maxvz", "minfree")
@@ -65,7 +67,8 @@ _HASH = re.compile(
 _SSH_KEY = re.compile(r"(?:.* )?(?:ssh|ecdsa|sk)-\S+ (AAAA[\w+/=]+)(?: .*)?")
 # The number of fields in a public key, by the start of its type.
 _KEY_FIELDS = {b"ssh-ed25519": 2, b"ssh-rsa": 3, b"ecdsa-": 3, b"sk-ssh-": 3, b"sk-ecdsa-": 4}
-_NIC_NAME = re.compile(r"(?!lo$|(eth|vmbr|bond)\d+$)[a-zA-Z]\w{1,14}", re.ASCII)
+_NIC_NAME = re.compile(r"(?!(lo|all|default)$|(eth|vmbr|bond)\d+$)[a-zA-Z]\w{1,14}", re.ASCII)
+_DISK_NAME = re.compile(r"(?!(sd|vd|xvd)[a-z]+\d+$|(nvme\d+n|mmcblk)\d+p\d+$)[\w!-]+", re.ASCII)
 _DOMAIN = re.compile(r"[a-zA-Z0-9-]{1,63}(\.[a-zA-Z0-9-]{1,63})*")
 
 
@@ -256,6 +259,8 @@ def check_password(password: str) -> None:
         raise InvalidInput(f"the root password needs at least {MIN_PASSWORD} characters")
     if not password.isprintable():
         raise InvalidInput("the root password contains a control character")
+    if len(password.encode()) > MAX_PASSWORD_BYTES:
+        raise InvalidInput(f"the root password may have at most {MAX_PASSWORD_BYTES} bytes")
 
 
 def _is_whole_key(line: str) -> bool:
@@ -288,11 +293,17 @@ def _password(values: _Values) -> tuple[str, bool]:
     return password.strip(), True
 
 
+def _without_zone(text: str) -> str:
+    if "%" in text:
+        raise InvalidInput(f"{text!r} names an interface", remedy="remove the % and the name; the host uses its bridge")
+    return text
+
+
 def parse_cidr(text: str) -> Interface:
     remedy = "write it as 192.168.1.11/24"
     if "/" not in text:
         raise InvalidInput("the address needs the prefix length of the LAN", remedy=remedy)
-    cidr = ipaddress.ip_interface(text)
+    cidr = ipaddress.ip_interface(_without_zone(text))
     if not _is_host(cidr.ip, cidr):
         raise InvalidInput(f"{cidr} is not a host's address", remedy=remedy)
     return cidr
@@ -305,7 +316,7 @@ def parse_gateway(text: str, cidr: Interface) -> Address | None:
         if is_single:
             raise InvalidInput(f"{cidr} is unreachable without a gateway", remedy="add one, or use the LAN's prefix")
         return None
-    gateway = ipaddress.ip_address(text)
+    gateway = ipaddress.ip_address(_without_zone(text))
     is_on_link = is_single or gateway in cidr.network or (gateway.version == 6 and gateway.is_link_local)
     if gateway.version != cidr.version or not is_on_link:
         raise InvalidInput(f"{gateway} is outside {cidr.network}")
@@ -364,7 +375,7 @@ def _nic_names(values: _Values) -> dict[str, str] | None:
                 f"{key}: invalid MAC address {mac!r}", field=key, remedy='write "a0:36:9f:0a:b3:82" = "lan0"'
             )
         if not isinstance(name, str) or not _NIC_NAME.fullmatch(name):
-            remedy = "use 2 to 15 letters, digits and underscores, but not lo, ethN, bondN or vmbrN"
+            remedy = "use 2 to 15 letters, digits and underscores, but not lo, all, default, ethN, bondN or vmbrN"
             raise InvalidInput(f"{key}: invalid name {name!r}", field=key, remedy=remedy)
     if len(set(names.values())) != len(given):
         raise InvalidInput(f"{key} has a name or a MAC address twice", field=key)
@@ -383,6 +394,10 @@ def _disks(values: _Values, *, is_mirrored: bool) -> Filter | tuple[str, ...]:
             field=key,
             remedy='write disk-list = ["sda"], or disk-list = ["sda", "sdb"] with mdadm.raid = "raid1"',
         )
+    for name in names:
+        if not _DISK_NAME.fullmatch(name):
+            remedy = 'write a name such as "sda", or select the disk with filter.ID_SERIAL'
+            raise InvalidInput(f"{key}: {name!r} is not the name of a whole disk", field=key, remedy=remedy)
     return names
 
 
