@@ -19,11 +19,10 @@ from kvorum.config.options.checks import is_enabled
 from kvorum.errors import CommandFailed, ConfigError, Refused, Unsupported
 from kvorum.ids import Vmid
 
-from .context import OperationContext, resolve_disk
+from .context import MOUNTED, OperationContext, resolve_disk
 from .disk_config import Disk, used_disks
 from .inventory import GuestFile, GuestKind
 
-LOCK = "mounted"
 LXC_PATH = Path("/var/lib/lxc")
 
 
@@ -49,7 +48,7 @@ async def mount_container(
             raise Refused(f"container {vmid} has no rootfs on a storage")
         if mounts.is_mounted(root):
             raise Refused(f"{root} is already mounted", remedy=f"run 'kvorum ct unmount {vmid}'")
-        file = await context.without_quota_limits().rewrite(file, file.config.set("lock", LOCK), reason="mount")
+        file = await context.without_quota_limits().rewrite(file, file.config.set("lock", MOUNTED), reason="mount")
         try:
             storages = await context.storages()
             await asyncio.to_thread(_make_private_root, root)
@@ -70,7 +69,7 @@ async def unmount_container(
     """Unmount a container's volumes and remove its lock. The lock stays if a volume is busy."""
     async with context.queue.queue_slot(vmid, "unmount", timeout_s=queue_s):
         file = await context.own(vmid)
-        if file.config.get("lock") != LOCK and not mounts.is_mounted(root_of(vmid)):
+        if file.config.get("lock") != MOUNTED and not mounts.is_mounted(root_of(vmid)):
             raise Refused(f"guest {vmid} is not mounted")
         await context.require_stopped(file, "unmounted")
         await _release(context, file)
@@ -135,7 +134,7 @@ async def _release(context: OperationContext, file: GuestFile) -> None:
         await asyncio.to_thread(root.rmdir)
     storages = await context.storages()
     await asyncio.gather(*(storages.deactivate(disk.volid) for disk in disks if disk.volid), return_exceptions=True)
-    if file.config.get("lock") == LOCK:
+    if file.config.get("lock") == MOUNTED:
         await context.without_quota_limits().change(file, lambda config: config.without("lock"), reason="unmount")
 
 

@@ -34,6 +34,9 @@ from .quotas.store import Quotas, WritableStore
 
 log = logging.getLogger(__name__)
 
+# The lock of a container whose volumes are mounted on the host.
+MOUNTED = "mounted"
+
 
 class OperationStore(WritableStore, Protocol):
     """The store client methods that guest operations need."""
@@ -151,6 +154,8 @@ class OperationContext:
         if lock == "suspended":
             remedy = f"start it, or discard its saved memory with 'kvorum vm set {vmid} --delete vmstate'"
             raise Locked(f"guest {vmid} is locked (suspended)", remedy=remedy)
+        if lock == MOUNTED and file.kind is GuestKind.container:
+            raise Locked(f"guest {vmid} is locked ({lock})", remedy=f"run 'kvorum ct unmount {vmid}'")
         raise Locked(
             f"guest {vmid} is locked ({lock})",
             remedy=f"wait for the task that holds the lock; if there is none, run 'kvorum {file.kind} unlock {vmid}'",

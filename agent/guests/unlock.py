@@ -5,7 +5,7 @@ from kvorum.errors import Locked
 from kvorum.ids import Vmid
 
 from . import container_mount
-from .context import OperationContext
+from .context import MOUNTED, OperationContext
 from .migration_lock import released
 
 
@@ -20,7 +20,7 @@ async def unlock_guest(context: OperationContext, vmid: Vmid) -> None:
         )
     async with context.queue.queue_slot(vmid, "unlock"):
         file = await context.own(vmid)
-        if file.config.get("lock") == container_mount.LOCK and mounts.is_mounted(container_mount.root_of(vmid)):
+        if file.config.get("lock") == MOUNTED and mounts.is_mounted(container_mount.root_of(vmid)):
             raise Locked(f"container {vmid} is mounted", remedy=f"run 'kvorum ct unmount {vmid}'")
         config = released(file.config).without("lock")
         for section in config.sections:

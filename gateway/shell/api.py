@@ -29,9 +29,14 @@ def operations() -> dict[str, Operation]:
 class Api:
     """The connection of one command. Task logs go to standard output, unless `log_to` is `stderr` or empty."""
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: Session, *, waits: bool = True) -> None:
         self.session = session
+        self._waits = waits
+        # The task that was not waited for.
+        self.running_task = ""
         self.log_to = "stdout"
+        # What to print instead of a task's log lines, by their beginning.
+        self.replaced_lines: dict[str, str] = {}
         # The given options of `formats.OPTIONS`.
         self.output: Mapping[str, Any] = {}
         self._runner = asyncio.Runner()
@@ -64,7 +69,10 @@ class Api:
         if isinstance(result, TaskWaitResult):
             return {"upid": result.data, **result.task}
         if operation.method != "GET" and "wait" not in given and isinstance(result, str) and result.startswith("UPID:"):
-            self._follow(result)
+            if self._waits:
+                self._follow(result)
+            else:
+                self.running_task = result
         return whole_numbers(result.data if isinstance(result, Listing | CookieResult) else result)
 
     def forget_owners(self) -> None:
@@ -99,6 +107,7 @@ class Api:
         require_success(task if task.HasField("end_time") else tasks.get(upid))
 
     def _log(self, line: str) -> None:
+        line = next((new for start, new in self.replaced_lines.items() if line.startswith(start)), line)
         if line.startswith(("WARNING: ", "WARN: ")):
             click.echo(line, err=True)
         elif self.log_to and not line.startswith(("TASK OK", "TASK WARNINGS: ", "TASK ERROR: ")):

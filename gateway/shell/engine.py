@@ -4,20 +4,20 @@ import os
 import sys
 from collections.abc import Iterable, Sequence
 from contextlib import closing, suppress
-from itertools import takewhile
+from dataclasses import replace
 
 import rich_click as click
 
 from gateway.errors import ApiError
 from gateway.parameters import MISSING, check
-from gateway.shell import formats, inputs, this_node
+from gateway.shell import formats, guest_steps, inputs, this_node
 from gateway.shell.native import guest_line, native_arguments, released_arguments, run_native, split_own_options
-from gateway.shell.parser import REST, HelpRequested, Syntax, UsageError, find_verb, next_words, parse
+from gateway.shell.parser import REST, UNKNOWN_OPTION, HelpRequested, Syntax, UsageError, find_verb, next_words, parse
 from gateway.shell.table import PROGRAMS
 from gateway.shell.usage import help_text, synopsis
 from gateway.shell.verb import Missing, Native, Parameters, Verb
 from kvorum.cli.session import Session
-from kvorum.errors import KvorumError, Unsupported
+from kvorum.errors import InvalidInput, KvorumError, Unsupported
 
 FAILURE = 255
 # Perl exits with errno, which is ENOENT after a failed read of a guest's config.
@@ -25,6 +25,7 @@ NO_SUCH_GUEST = 2
 NO_HANDLER = 1
 
 _HELP_WORDS = ("help", "-h", "--help")
+_WAIT_WORDS = ("--wait", "--no-wait")
 
 
 def run(session: Session, program: str, words: Sequence[str]) -> int:
@@ -100,9 +101,9 @@ def _run_verb(session: Session, command: str, verb: Verb | Native, rest: Sequenc
     if program in this_node.DIRECTORIES and own and "--help" not in rest:
         # These options select the 0.2 command, which must not change what the rest of the line means.
         with suppress(UsageError, HelpRequested):
-            if arguments := released_arguments(program, [*guest_line(command, others, syntax), *own], ("o", "output")):
+            if arguments := released_arguments(program, [*guest_line(command, others, syntax), *own]):
                 return _run_released(session, program, arguments)
-    if has_output and (arguments := released_arguments(program, words, ("o", "output"))):
+    if has_output and (arguments := released_arguments(program, words)):
         return _run_released(session, program, arguments)
     try:
         given = _parameters(rest, syntax, reads_inputs=program != "pvesh")
@@ -112,6 +113,10 @@ def _run_verb(session: Session, command: str, verb: Verb | Native, rest: Sequenc
     except UsageError as error:
         if MISSING not in error.errors.values() and (arguments := released_arguments(program, words, error.errors)):
             return _run_released(session, program, arguments)
+        waits = [word for word in own if word in _WAIT_WORDS]
+        if isinstance(verb, Verb) and waits and error.errors.get(waits[0].removeprefix("--")) == UNKNOWN_OPTION:
+            verb = verb if waits[-1] == "--wait" else _without_waiting(command, verb)
+            return _run_verb(session, command, verb, [word for word in rest if word not in waits], words)
         problems = (f"{name}: {why}" for name, why in error.errors.items())
         _print([f"400 {error}", *problems, synopsis(command, syntax)], err=True)
         return FAILURE
@@ -122,16 +127,26 @@ def _run_verb(session: Session, command: str, verb: Verb | Native, rest: Sequenc
             session, given["vmid"], given.get("command", ()), keeps_environment=given.get("keep-env", True)
         )
     if isinstance(verb, Native):
-        run_native(native_arguments(verb, given))
+        try:
+            run_native(native_arguments(verb, given))
+        except click.ClickException as error:
+            # Click's exit code for a bad argument would mean that the guest does not exist.
+            raise InvalidInput(error.format_message()) from None
     else:
         _call(session, verb, given)
     return 0
 
 
+def _without_waiting(command: str, verb: Verb) -> Verb:
+    if verb.run not in (None, *guest_steps.ENDING_WITH_TASK):
+        raise Unsupported(f"'{command}' has to wait for each of its steps", remedy="leave out --no-wait")
+    return replace(verb, waits=False)
+
+
 def _run_released(session: Session, program: str, arguments: Sequence[str]) -> int:
     if program in this_node.DIRECTORIES and arguments[0] != "backup":
-        # The IDs follow the command's name, except for a guest that is being created.
-        for vmid in takewhile(str.isdecimal, arguments[2:]):
+        # The ID follows the command's name, except for a guest that is being created.
+        for vmid in filter(str.isdecimal, arguments[2:3]):
             this_node.require_here(session, program, int(vmid))
     run_native(arguments)
     return 0
@@ -178,13 +193,15 @@ def _call(session: Session, verb: Verb, given: Parameters) -> None:
     operation = operations()[verb.route]
     names = formats.OPTIONS.keys() & given.keys() - operation.parameters.keys()
     is_piped = verb.pipes_json and not names and not is_terminal()
-    with closing(Api(session)) as api:
+    with closing(Api(session, waits=verb.waits)) as api:
         if verb.is_formatted:
             api.output = {name: given.pop(name) for name in names}
             api.log_to = "stdout" if formats.is_text(api.output) and not is_piped else "stderr"
         given |= verb.fixed
         result = verb.run(api, verb, given) if verb.run else api.call(verb.route, given)
-    if is_piped:
+    if api.running_task:
+        _print([api.running_task])
+    elif is_piped:
         _print(formats.format_for_pipe(result))
     elif verb.is_formatted:
         # Python replaces the C locale with a UTF-8 one, so the choice of borders follows the environment instead.

@@ -3,11 +3,14 @@
 import os
 import re
 import shutil
+import signal
 import sys
 import tempfile
 import time
 from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
+from threading import current_thread, main_thread
 from typing import TYPE_CHECKING, Any
 
 import rich_click as click
@@ -63,12 +66,13 @@ def update(api: "Api", verb: Verb, given: Parameters) -> None:
     changes = {key: value for key, value in given.items() if key not in ("vmid", "digest", "skiplock")}
     if not changes:
         raise InvalidInput("no options specified")
-    if verb.route.endswith(f"{VM}/config"):
+    if verb.waits and verb.route.endswith(f"{VM}/config"):
         shown = {key: int(value) if isinstance(value, bool) else value for key, value in changes.items()}
         shown |= {"cipassword": "<hidden>"} if "cipassword" in shown else {}
         click.echo(f"update VM {given['vmid']}: {' '.join(f'-{key} {shown[key]}' for key in sorted(shown))}")
     api.call(verb.route, given)
-    print_notices(api.session.client.guests.get(given["vmid"]))
+    if not api.running_task:
+        print_notices(api.session.client.guests.get(given["vmid"]))
 
 
 def resize(api: "Api", verb: Verb, given: Parameters) -> Any:
@@ -229,16 +233,32 @@ def _back_up_to_stdout(api: "Api", verb: Verb, given: Parameters) -> None:
     """Back up one guest to a scratch directory, and copy the archive to standard output if that has succeeded."""
     if len(split_list(given.get("vmid", ""))) != 1 or given.get("cluster-config"):
         raise InvalidInput("--stdout takes exactly one guest, and nothing else")
-    if given.get("storage") or given.get("dumpdir"):
-        raise InvalidInput("--stdout excludes --storage and --dumpdir")
+    if given.get("storage") or given.get("dumpdir") or not verb.waits:
+        raise InvalidInput("--stdout excludes --storage, --dumpdir and --no-wait")
     if api.session.endpoint().target != f"unix:{AGENT_SOCKET}" or given.get("node", api.node) != api.node:
         raise Refused("--stdout works only on the guest's node", remedy="run vzdump there")
     api.log_to = api.log_to and "stderr"
     parent = given.get("tmpdir") or BACKUP_OPTIONS["tmpdir"].default
-    with tempfile.TemporaryDirectory(prefix="vzdump-stdout-", dir=parent) as directory:
+    # Backup programs such as Bareos wait for this line before they read the archive.
+    api.replaced_lines["INFO: creating vzdump archive "] = "INFO: sending archive to stdout"
+    with _interrupt_on_termination(), tempfile.TemporaryDirectory(prefix="vzdump-stdout-", dir=parent) as directory:
         api.call(verb.route, given | {"dumpdir": directory})
         archives = [path for path in Path(directory).iterdir() if parse_backup_name(str(path))]
         if not archives:
             raise NotFound(f"guest {given['vmid']} is not on this node", remedy="run vzdump on its node")
         with archives[0].open("rb") as archive:
             shutil.copyfileobj(archive, sys.stdout.buffer)
+
+
+@contextmanager
+def _interrupt_on_termination() -> Iterator[None]:
+    """Treat SIGTERM and SIGHUP like Ctrl-C, which cancels the task and runs the cleanup. An ignored one stays so."""
+    with ExitStack() as restore:
+        for number in (signal.SIGTERM, signal.SIGHUP):
+            if current_thread() is main_thread() and signal.getsignal(number) is signal.SIG_DFL:
+                restore.callback(signal.signal, number, signal.signal(number, signal.default_int_handler))
+        yield
+
+
+# The steps that need no task's result, and so accept `--no-wait`.
+ENDING_WITH_TASK = (create_container, update, resize, back_up)

@@ -49,6 +49,8 @@ _CONVERSIONS: dict[str, Callable[[str], str]] = {
     "master-pubkey": lambda name: base64.b64encode(_read(name)).decode(),
     "archive": _archive,
     "ostemplate": _archive,
+    # The agent has another working directory.
+    **dict.fromkeys(("dumpdir", "tmpdir"), lambda name: str(Path(name).absolute())),
 }
 
 

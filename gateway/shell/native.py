@@ -12,6 +12,9 @@ from gateway.shell.verb import Native, Parameters
 from kvorum.cli.setup.alias_translation import translate
 from kvorum.errors import KvorumError
 
+_OWN_FLAGS = ("--wait", "--no-wait", "--dry-run")
+_OWN_VALUES = ("-o", "--output")
+
 
 def native_arguments(verb: Native, given: Parameters) -> list[str]:
     """Return the `kvorum` arguments for a verb. Arguments that the command takes as options become options."""
@@ -32,8 +35,8 @@ def split_own_options(words: Sequence[str]) -> tuple[list[str], list[str]]:
     others: list[str] = []
     own: list[str] = []
     for word in words:
-        is_value = own[-1:] in (["-o"], ["--output"])
-        is_own = word in ("--wait", "--no-wait", "--dry-run") or word.partition("=")[0] in ("-o", "--output")
+        is_value = bool(own) and own[-1] in _OWN_VALUES
+        is_own = word in _OWN_FLAGS or word.partition("=")[0] in _OWN_VALUES
         (own if is_value or is_own else others).append(word)
     return others, own
 
@@ -48,11 +51,14 @@ def guest_line(command: str, words: Sequence[str], syntax: Syntax) -> list[str]:
     return [*command.split()[1:], *positional, *options]
 
 
-def released_arguments(program: str, words: Sequence[str], invalid: Collection[str]) -> list[str] | None:
+def released_arguments(program: str, words: Sequence[str], invalid: Collection[str] = ()) -> list[str] | None:
     """Return the `kvorum` arguments for a line that only Kvorum 0.2 accepts, such as `qm start 100 --no-wait`, or None.
 
     That release passed on any unknown option as a setting, which does not make the `invalid` ones valid.
     """
+    # REST operations have parameters named `wait` and `dry-run`.
+    own = _OWN_VALUES if program == "pvesh" else _OWN_VALUES + _OWN_FLAGS
+    invalid = {*invalid, *(option.lstrip("-") for option in own)}
     try:
         arguments = translate(program, words)
         if "--help" in arguments or any(word.partition("=")[0] in invalid for word in arguments if "=" in word):

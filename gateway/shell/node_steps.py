@@ -9,6 +9,9 @@ from gateway.shell.formats import pretty_json
 from gateway.shell.inputs import file_text
 from gateway.shell.layouts import Lines, Row, Rows
 from gateway.shell.verb import Parameters, Verb
+from kvorum.config.problems import Problem
+from kvorum.errors import NoQuorum, NotFound, PermissionDenied
+from kvorum.firewall.scope import CLUSTER, Scope
 
 if TYPE_CHECKING:
     from gateway.shell.api import Api
@@ -78,13 +81,27 @@ def _date(time_s: int | None) -> str:
 def firewall_status(api: "Api", verb: Verb, given: Parameters) -> str:
     """Return the status line, and print the problems of an enabled firewall to standard error."""
     status = api.call(verb.route, given)
-    for problem in status["problems"] if status["datacenter"] else ():
+    own_files = (CLUSTER.path, Scope("node", api.node).path)
+    invalid = [*_file_problems(api, "firewall"), *_file_problems(api, own_files[1])] if status["datacenter"] else []
+    problems = status["problems"] if status["datacenter"] else status["problems"][:1] if status["failed"] else []
+    for problem in dict.fromkeys([*problems, *map(str, invalid)]):
         click.echo(f"warning: {problem}", err=True)
-    if status["failed"] and not status["datacenter"]:
-        click.echo(f"warning: {status['problems'][0]}", err=True)
     # Monitors look for "enabled/running", which must mean that this node filters as configured.
-    is_applied = not status["failed"] and (status["active"] or not status["datacenter"])
+    if status["failed"] or (status["datacenter"] and not status["active"]):
+        state = "stopped"
+    elif any(one.path in own_files and not one.is_warning for one in invalid):
+        state = "degraded"
+    else:
+        state = "running"
     pending = " (pending changes)" if status["unconfirmed"] else ""
-    return (
-        f"Status: {'enabled' if status['datacenter'] else 'disabled'}/{'running' if is_applied else 'stopped'}{pending}"
-    )
+    return f"Status: {'enabled' if status['datacenter'] else 'disabled'}/{state}{pending}"
+
+
+def _file_problems(api: "Api", path: str) -> list[Problem]:
+    try:
+        found = api.session.client.config.check(path).problems
+    except NotFound:
+        return []
+    except (NoQuorum, PermissionDenied) as error:
+        return [Problem(path, 0, f"not checked: {error.message}", is_warning=True)]
+    return [Problem(one.path, one.line, one.cause, is_warning=one.warning) for one in found]

@@ -11,6 +11,7 @@ from gateway.schema import Kind, Schema, find
 
 # Ends the name of a last argument that takes all remaining words.
 REST = "..."
+UNKNOWN_OPTION = "unknown option"
 _NUMBERED = "[n]"
 
 Values = dict[str, str | list[str]]
@@ -81,7 +82,7 @@ def _find_option(spelling: str, parameters: Mapping[str, Schema]) -> tuple[str, 
     matches = sorted(name for lower, name in names.items() if wanted and lower.startswith(wanted))
     if len(matches) == 1 and not matches[0].endswith(_NUMBERED):
         return matches[0], parameters[matches[0]]
-    problem = f"ambiguous option ({', '.join(matches)})" if matches else "unknown option"
+    problem = f"ambiguous option ({', '.join(matches)})" if matches else UNKNOWN_OPTION
     raise UsageError("unable to parse option", {spelling: problem})
 
 

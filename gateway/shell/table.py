@@ -19,6 +19,7 @@ _VOLID = {"volume": text("Volume ID")}
 _VERBOSE = {"verbose": flag("Show details", optional=True)}
 _COMMAND = {"command": many(text(), "Program and arguments")}
 _KEEP_ENV = {"keep-env": flag("Pass on the environment. Default: 1 for root on the container's node", optional=True)}
+_ATTRIBUTES = dict.fromkeys(("perms", "user", "group"), text(optional=True))
 _TIMEOUT = {"timeout": integer("Seconds to wait", optional=True, minimum=0)}
 _LINKS = {f"link{number}": text("This node's address on the cluster link", optional=True) for number in range(8)}
 _MOVE = {"sid": text("HA resource ID"), "node": text("Target node")}
@@ -131,10 +132,9 @@ _PCT: Verbs = {
     "exec": Native("ct exec", "vmid command...", "Run a command in a container", _VMID | _COMMAND | _KEEP_ENV,
                    guest_steps.without_environment),
     "push": Native("ct push", "vmid file destination", "Copy a file into a container",
-                   {**_VMID, "file": text(), "destination": text(),
-                    **dict.fromkeys(("perms", "user", "group"), text(optional=True))}, guest_steps.with_umask),
+                   {**_VMID, "file": text(), "destination": text(), **_ATTRIBUTES}, guest_steps.with_umask),
     "pull": Native("ct pull", "vmid path destination", "Copy a file out of a container",
-                   {**_VMID, "path": text(), "destination": text()}),
+                   {**_VMID, "path": text(), "destination": text(), **_ATTRIBUTES}),
     "mount": Native("ct mount", "vmid", "Lock a stopped container, and mount its volumes", _VMID),
     "unmount": Native("ct unmount", "vmid", "Unmount a container's volumes, and unlock it", _VMID),
     "fstrim": Native("ct trim", "vmid", "Discard the unused blocks of a container's volumes",

@@ -10,10 +10,11 @@ from gateway.errors import no_such_guest
 from kvorum.cli.session import Session
 from kvorum.errors import NotFound, PermissionDenied
 from kvorum.node import AGENT_SOCKET
-from kvorum.v1.guest_pb2 import GUEST_STATE_RUNNING
+from kvorum.v1.guest_pb2 import GUEST_KIND_CONTAINER, GUEST_KIND_VM, GUEST_STATE_RUNNING
 
 DIRECTORIES = {"qm": "qemu-server", "pct": "lxc"}
 SCOPE = "qm-scope"
+_OTHER_KIND = {"qm": GUEST_KIND_CONTAINER, "pct": GUEST_KIND_VM}
 
 
 def _node_of(session: Session) -> str:
@@ -28,7 +29,10 @@ def require_here(session: Session, program: str, vmid: int) -> None:
     node = _node_of(session)
     absent = no_such_guest(node.removeprefix("nodes/"), DIRECTORIES[program], vmid)
     try:
-        owner = session.client.guests.get(vmid).node
+        guest = session.client.guests.get(vmid)
+        if guest.kind == _OTHER_KIND[program]:
+            raise absent
+        owner = guest.node
         is_wide = owner != node and session.client.options.get().settings.get(SCOPE) != "node"
     except NotFound:
         raise absent from None

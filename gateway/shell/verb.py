@@ -39,6 +39,8 @@ class Verb:
     inherits: bool = True
     # Replaces the operation's summary.
     summary: str = ""
+    # If false, print the ID of a task instead of following it.
+    waits: bool = True
 
 
 @dataclass(frozen=True, slots=True)

@@ -95,6 +95,7 @@ echo one >$root/data/file
 has "$(pct list)" '^320 +stopped +mounted '
 fails 255 pct unlock 320
 fails 255 pct destroy 320
+has "$(pct start 320 2>&1)" "run 'kvorum ct unmount 320'"
 fails 1 setpriv --reuid 65534 --regid 65534 --clear-groups test -e $root/bin
 (cd $root/data; fails 255 pct unmount 320)
 """

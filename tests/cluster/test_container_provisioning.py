@@ -54,6 +54,31 @@ def test_commands_and_files_pass_through_another_node(lab, client, tmp_path):
     assert (tmp_path / "back").read_bytes() == data
 
 
+def test_push_keeps_the_setuid_bit_and_special_files(lab, client):
+    def push(*words):
+        lab.node("n1").run(["kvorum", "ct", "push", "100", "-", *words], stdin="new")
+
+    inside(client, "mkfifo /pipe; (timeout 60 cat /pipe >/read &) >/dev/null 2>&1")
+    push("/pipe")
+    push("/tool", "--perms", "4755")
+    assert inside(client, "stat -c %a /tool; stat -c %F /pipe; cat /read").split() == ["4755", "fifo", "new"]
+
+
+def test_pull_onto_a_full_file_system_keeps_the_destination(lab, client):
+    inside(client, "head -c 200000 /dev/urandom >/large")
+    script = """mkdir /run/small; mount -t tmpfs -o size=300k small /run/small; echo old >/run/small/file
+        kvorum ct pull 100 /large /run/small/file; echo old | cmp - /run/small/file && echo same; umount /run/small"""
+    done = lab.node("n1").run(["sh", "-c", script])
+    assert "No space left" in done.stderr and done.stdout == "same\n"
+
+
+def test_pull_sets_the_mode_and_owner(lab, client):
+    inside(client, "echo key >/key")
+    script = """echo a longer one >/run/key; kvorum ct pull 100 /key /run/key --perms 640 --user 5 --group root
+        stat -c %a:%u:%g /run/key; cat /run/key; kvorum ct pull 100 /key /dev/stdout"""
+    assert lab.node("n1").run(["sh", "-ec", script]).stdout == "640:5:0\nkey\nkey\n"
+
+
 def test_a_command_has_a_clean_environment_and_shell_exit_codes(lab, client):
     def run(*command):
         return lab.node("n1").run(["kvorum", "ct", "exec", "100", "--", *command], is_checked=False)

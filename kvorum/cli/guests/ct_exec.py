@@ -3,14 +3,18 @@
 Files are copied by programs in the container, so a path or symlink there can never refer to a file of the node.
 """
 
+import errno
+import grp
 import io
 import os
+import pwd
 import re
 import secrets
 import shutil
+import stat
 import sys
 import tempfile
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import IO
 
@@ -95,23 +99,34 @@ def push(
 ) -> None:
     """Copy a local file into a running container. DESTINATION is replaced only when the copy is complete.
 
-    If DESTINATION is a symlink, its target in the container is replaced.
+    If DESTINATION is a symlink, its target in the container is replaced. A device or FIFO is written to.
 
     \b
     Example:
       kvorum ct push 101 nginx.conf /etc/nginx/nginx.conf
     """
-    if not re.fullmatch(r"[0-7]{1,4}", umask):
-        raise click.BadParameter("use an octal number, such as 077", param_hint="--umask")
+    new_perms = f"{0o666 & ~_octal(umask, '--umask'):o}"
     destination = _ask(session, vmid, "readlink", "-f", "--", destination) or destination
-    found = _ask(session, vmid, "stat", "-c", "%a %u %g", "--", destination)
-    old_perms, old_user, old_group = found.split() or (f"{0o666 & ~int(umask, 8):o}", "0", "0")
+    found = _ask(session, vmid, "stat", "-c", "%a %u %g %f", "--", destination)
+    old_perms, old_user, old_group, mode = found.split() or (new_perms, "0", "0", f"{stat.S_IFREG:x}")
+    owner = f"{user or old_user}:{group or old_group}"
+
+    def write(path: str, *, sets_attributes: bool = True) -> None:
+        _check(session, vmid, "dd", f"of={path}", "bs=65536", stdin=_chunks(source))
+        if sets_attributes:
+            _check(session, vmid, "chown", "--", owner, path)
+            # Last, because writing and chown both clear the setuid and setgid bits.
+            _check(session, vmid, "chmod", "--", perms or old_perms, path)
+
+    if not stat.S_ISREG(int(mode, 16)):
+        # A rename would put a regular file in the place of a device or FIFO.
+        write(destination, sets_attributes=bool(perms or user or group))
+        return
     partial = f"{destination}.{secrets.token_hex(4)}.part"
     try:
         _check(session, vmid, "dd", "if=/dev/null", f"of={partial}")
-        _check(session, vmid, "chown", "--", f"{user or old_user}:{group or old_group}", partial)
-        _check(session, vmid, "chmod", "--", perms or old_perms, partial)
-        _check(session, vmid, "dd", f"of={partial}", "bs=65536", stdin=_chunks(source))
+        _check(session, vmid, "chmod", "--", "600", partial)
+        write(partial)
         _check(session, vmid, "mv", "-T", "--", partial, destination)
     except (CommandFailed, KeyboardInterrupt):
         _check(session, vmid, "rm", "-f", "--", partial)
@@ -122,19 +137,64 @@ def push(
 @click.argument("vmid", type=int)
 @click.argument("source")
 @click.argument("destination", type=click.Path(dir_okay=False, path_type=Path))
+@click.option("--perms", default="", help="File mode, in octal.")
+@click.option("--user", default="", help="Owner on this machine, as a name or an ID.")
+@click.option("--group", default="", help="Group on this machine, as a name or an ID.")
 @click.pass_obj
-def pull(session: Session, vmid: int, source: str, destination: Path) -> None:
+def pull(session: Session, vmid: int, source: str, destination: Path, perms: str, user: str, group: str) -> None:
     """Copy a file out of a running container. DESTINATION is written only when the whole file has arrived.
 
     \b
     Example:
       kvorum ct pull 101 /var/log/syslog syslog.txt
     """
+    mode = _octal(perms, "--perms") if perms else None
+    uid = _local_id(user, "--user", lambda name: pwd.getpwnam(name).pw_uid)
+    gid = _local_id(group, "--group", lambda name: grp.getgrnam(name).gr_gid)
     try:
         with tempfile.TemporaryFile(dir=destination.parent) as partial:
             _check(session, vmid, "cat", "--", source, stdout=partial)
+            size_bytes = partial.tell()
             partial.seek(0)
-            with destination.open("wb") as file:
+            descriptor = os.open(destination, os.O_WRONLY | os.O_CREAT, 0o666 if mode is None else 0o600)
+            with os.fdopen(descriptor, "wb") as file:
+                if user or group:
+                    os.fchown(descriptor, uid, gid)
+                if mode is not None:
+                    os.fchmod(descriptor, mode)
+                _resize(descriptor, size_bytes)
                 shutil.copyfileobj(partial, file)
     except OSError as error:
-        raise click.FileError(str(destination), error.strerror) from error
+        raise click.ClickException(f"cannot write {destination}: {error.strerror}") from error
+
+
+def _resize(descriptor: int, size_bytes: int) -> None:
+    """Allocate a regular file's new size. If there is no space, raise OSError and leave the content as it is."""
+    before = os.fstat(descriptor)
+    if not stat.S_ISREG(before.st_mode):
+        return
+    try:
+        if size_bytes:
+            os.posix_fallocate(descriptor, 0, size_bytes)
+    except OSError as error:
+        # Other errors mean that the file system cannot allocate in advance.
+        if error.errno in (errno.ENOSPC, errno.EDQUOT):
+            os.ftruncate(descriptor, before.st_size)
+            raise
+    os.ftruncate(descriptor, size_bytes)
+
+
+def _octal(text: str, option: str) -> int:
+    if not re.fullmatch(r"0?[0-7]{1,4}", text):
+        raise click.BadParameter("use an octal number, such as 077", param_hint=option)
+    return int(text, 8)
+
+
+def _local_id(name: str, option: str, look_up: Callable[[str], int]) -> int:
+    """Return a user's or group's ID, or -1 for an empty name, which chown leaves unchanged."""
+    if re.fullmatch(r"[0-9]{0,9}", name):
+        return int(name or -1)
+    try:
+        return look_up(name)
+    except KeyError:
+        raise click.BadParameter(f"{name!r} does not exist on this machine", param_hint=option) from None

@@ -4,6 +4,7 @@ import asyncio
 import json
 import re
 import shlex
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -11,7 +12,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from gateway.shell import engine, formats, layouts, native, this_node
+from gateway.shell import engine, formats, guest_steps, layouts, native, this_node
 from gateway.shell.api import operations
 from gateway.shell.parser import REST
 from gateway.shell.table import PROGRAMS
@@ -22,7 +23,9 @@ from kvorum.cli.setup import aliases
 from kvorum.client.endpoint import Endpoint
 from kvorum.errors import NotFound, Refused
 from kvorum.v1 import (
+    backup_pb2,
     cluster_pb2,
+    config_pb2,
     firewall_pb2,
     guest_agent_pb2,
     guest_pb2,
@@ -33,7 +36,7 @@ from kvorum.v1 import (
     vm_pb2,
 )
 
-from support.gateway_agent import TOKEN, UPID, FakeAgent
+from support.gateway_agent import TOKEN, UPID, FakeAgent, known_guest
 
 ROOT = Path(__file__).parents[3]
 VERBS = {f"{program} {name}".strip(): verb for program, one in PROGRAMS.items() for name, verb in one.verbs.items()}
@@ -76,6 +79,31 @@ async def agent(tmp_path, monkeypatch):
 async def test_the_firewall_runs_only_if_its_rules_are_loaded(agent, status, line):
     agent.replies["GetFirewallStatus"] = firewall_pb2.GetFirewallStatusResponse(**status, problems=["why"])
     assert (await agent.run("pve-firewall status")).stdout == f"Status: {line}\n"
+
+
+@pytest.mark.parametrize(
+    ("path", "is_warning", "state"),
+    [
+        ("firewall/cluster.fw", False, "degraded"),
+        ("nodes/n1/host.fw", False, "degraded"),
+        ("firewall/cluster.fw", True, "running"),
+        ("firewall/100.fw", False, "running"),
+    ],
+)
+async def test_the_firewall_status_reports_invalid_lines(agent, path, is_warning, state):
+    def check(request):
+        problem = config_pb2.ConfigFileProblem(path=path, line=2, cause="typo", warning=is_warning)
+        return (
+            config_pb2.ListConfigProblemsResponse(problems=[problem]) if request.path in path else NotFound("no file")
+        )
+
+    known = [f"{path}:2: typo"] if "host" in path else []
+    agent.replies["GetFirewallStatus"] = firewall_pb2.GetFirewallStatusResponse(
+        datacenter_enabled=True, active=True, problems=known
+    )
+    agent.replies["ListConfigProblems"] = check
+    found = await agent.run("pve-firewall status")
+    assert (found.stdout, found.stderr) == (f"Status: enabled/{state}\n", f"warning: {path}:2: typo\n")
 
 
 @pytest.mark.parametrize("line", ["qm unlock 999", "pct exec 999 true", "pct fstrim 999"])
@@ -170,6 +198,10 @@ def test_lines_that_run_a_kvorum_command(line, command, delegated):
         ("qm showcmd 100", 255, "'qm showcmd' is not available: libvirt"),
         ("qm start", 255, "400 not enough arguments\nqm start <vmid> [OPTIONS]"),
         ("qm set 100 --colour red", 255, "colour: unknown option"),
+        ("qm set 100 --no-wait --colour red", 255, "colour: unknown option"),
+        ("qm importdisk 100 a.img local --no-wait", 255, "has to wait"),
+        ("vzdump 100 --stdout --no-wait", 255, "--stdout excludes"),
+        ("pct restore 123 local:backup/a.tar --dry-run", 255, "dry-run: unknown option"),
         ("qm set 100 --cores many", 255, "400 Parameter verification failed.\ncores: type check"),
         # An empty shell variable must not become the value 1.
         ("qm set 100 --memory", 255, "memory: this option requires a value"),
@@ -259,6 +291,28 @@ async def test_a_guest_is_found_on_its_node_and_a_failed_task_exits_255(agent):
     assert (found.exit_code, found.stderr) == (2, "Configuration file 'nodes/n1/qemu-server/100.conf' does not exist\n")
 
 
+@pytest.mark.parametrize("option", ["--wait", "--no-wait"])
+@pytest.mark.parametrize(
+    ("line", "method", "response"),
+    [
+        ("qm set 100 --mem 32", "UpdateGuest", guest_pb2.UpdateGuestResponse),
+        ("vzdump 100 --compr zstd", "CreateBackup", backup_pb2.CreateBackupResponse),
+        ("qmrestore local:backup/vzdump-qemu-100.vma 123", "RestoreBackup", backup_pb2.RestoreBackupResponse),
+        ("pct restore 123 local:backup/vzdump-lxc-101.tar", "RestoreBackup", backup_pb2.RestoreBackupResponse),
+    ],
+)
+async def test_a_wait_option_changes_only_the_waiting(agent, line, method, response, option):
+    done = task_pb2.Task(upid=UPID, state=task_pb2.TASK_STATE_OK, end_time={"seconds": 1})
+    agent.replies[method] = response(task=UPID)
+    agent.replies["StreamTaskLog"] = [task_pb2.StreamTaskLogResponse(line=1, text="go", task=done)]
+    plain = await agent.run(line)
+    found = await agent.run(f"{line} {option}")
+    assert (found.exit_code, found.stdout) == (0, plain.stdout if option == "--wait" else f"{UPID}\n")
+    assert len(agent.requests("StreamTaskLog")) == 1 + (option == "--wait")
+    first, second = agent.requests(method)
+    assert first == second
+
+
 async def test_qm_monitor_continues_after_errors_and_never_sends_quit(agent):
     def answer(request):
         if request.command == "info balloon":
@@ -341,6 +395,7 @@ async def test_pvesh_prints_only_the_bare_task_id_into_a_pipe(agent):
         ("pvesh create /nodes/n1/qemu --node n1 --vmid 100", {"node": "n1", "vmid": 100}),
         ("pvesh set /nodes/n1/qemu/100/config --agent", {"agent": "1"}),
         ("vzdump 100 --stdout", {"stdout": True}),
+        ("vzdump 100 --dumpdir a:b --tmpdir .", {"dumpdir": str(Path.cwd() / "a:b"), "tmpdir": str(Path.cwd())}),
         ("qm set 100 --hotplug", {"hotplug": "1"}),
         ("vzdump 100 --compress --storage nas", {"compress": "1"}),
     ],
@@ -394,3 +449,69 @@ async def test_a_dead_node_is_not_shown_as_active(agent):
     agent.replies["GetHaStatus"] = ha_pb2.GetHaStatusResponse(nodes=nodes)
     shown = (await agent.run("ha-manager status")).stdout
     assert "lrm online (active)" in shown and "lrm unknown (old timestamp - dead?, " in shown
+
+
+async def test_the_new_id_of_a_clone_need_not_exist(agent, monkeypatch):
+    acted = []
+    monkeypatch.setattr(engine, "run_native", acted.append)
+    agent.replies["GetGuest"] = lambda request: known_guest(request) if "100" in request.name else NotFound("no guest")
+    assert (await agent.run("qm clone 100 123 --no-wait")).exit_code == 0
+    assert acted == [["vm", "clone", "100", "123", "--no-wait"]]
+
+
+@pytest.mark.parametrize("line", ["qm unlock 101", "qm stop 101 --no-wait", "pct exec 100 true", "pct fstrim 100"])
+async def test_a_guest_of_the_other_kind_does_not_exist(agent, line):
+    found = await agent.run(line)
+    assert found.exit_code == 2 and found.stderr.startswith("Configuration file 'nodes/n1/")
+
+
+@pytest.mark.parametrize("line", ["pct push 101 /nonexistent /a", "pct pull 101 /a /"])
+async def test_a_bad_local_path_does_not_look_like_a_missing_container(agent, line):
+    found = await agent.run(line)
+    assert found.exit_code == 255 and "Invalid value" in found.stderr and "kvorum ct" not in found.stderr
+
+
+@pytest.fixture
+def dump(agent, monkeypatch, tmp_path):
+    """The directory for `--tmpdir`. The agent's backups write an archive."""
+
+    def create(request):
+        archive = Path(request.options["dumpdir"], "vzdump-qemu-100-2026_01_01-00_00_00.vma")
+        archive.write_text("archive")
+        return backup_pb2.CreateBackupResponse(task=UPID)
+
+    monkeypatch.setattr(guest_steps, "AGENT_SOCKET", tmp_path / "s")
+    agent.replies["CreateBackup"] = create
+    done = task_pb2.Task(upid=UPID, state=task_pb2.TASK_STATE_OK, end_time={"seconds": 1})
+    line = "INFO: creating vzdump archive '/scratch'"
+    agent.replies["StreamTaskLog"] = [task_pb2.StreamTaskLogResponse(line=1, text=line, task=done)]
+    (tmp_path / "dump").mkdir()
+    return tmp_path / "dump"
+
+
+async def test_vzdump_announces_standard_output_as_backup_programs_expect(agent, dump):
+    found = await agent.run(f"vzdump 100 --stdout --tmpdir {dump}")
+    assert (found.stdout, found.stderr) == ("archive", "INFO: sending archive to stdout\n")
+    assert not list(dump.iterdir())
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
+async def test_a_terminated_vzdump_cancels_its_task_and_leaves_no_archive(agent, dump, number):
+    endpoint = Session.endpoint(None)
+    script = f"""
+import os, signal, sys
+# The tests may run under nohup.
+signal.signal({number:d}, signal.SIG_DFL)
+from gateway.shell import guest_steps
+from kvorum.cli.main import main
+from kvorum.cli.session import Session
+from kvorum.client.endpoint import Endpoint
+from kvorum.client.tasks import TaskApi
+Session.endpoint = lambda _: Endpoint(name="", target={endpoint.target!r}, metadata={endpoint.metadata!r})
+guest_steps.AGENT_SOCKET = {str(guest_steps.AGENT_SOCKET)!r}
+TaskApi.follow = lambda *_: [os.kill(os.getpid(), {number:d})]
+sys.argv = "kvorum api pve -- vzdump 100 --stdout --tmpdir {dump}".split()
+main()
+"""
+    await asyncio.to_thread(subprocess.run, [sys.executable, "-c", script], check=False)
+    assert (len(agent.requests("CancelTask")), list(dump.iterdir())) == (1, [])
