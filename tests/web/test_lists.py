@@ -63,6 +63,21 @@ def test_filter_and_search_match_translations_without_accents(ui, admin, trio):
     expect(ui.dialog.get_by_role("option").first).to_contain_text("Χρήστες")
 
 
+def test_a_bulk_action_does_not_skip_a_guest_for_a_lock_that_has_ended(ui, api, client, trio):
+    path = "nodes/n1/qemu-server/761.conf"
+    config = client.store.get(path).content
+    client.store.write(path, config + b"lock: snapshot\n")
+    ui.page.route("**/events?*", lambda route: None)
+    ui.page.reload()
+    ui.go("datacenter/guests")
+    ui.main.get_by_label("Select 761").check()
+    ui.menu("Bulk actions", "Snapshot")
+    expect(ui.dialog.locator("td.value")).to_contain_text("locked")
+    client.store.write(path, config)
+    ui.submit({"Name": "after"})
+    assert "after" in {one["name"] for one in api.nodes("n1").qemu(761).snapshot.get()}
+
+
 def test_bulk_snapshot_backup_and_delete(ui, api, client, trio):
     vms = api.nodes("n1").qemu
     ui.go("datacenter/guests")

@@ -1,12 +1,25 @@
 /** Actions on several guests at once. */
 
 import { computed, signal } from "@preact/signals";
-import { type ApiRequest, del, errorText, type Guest, post, put, refusalOf, send, url, useQuery } from "@/api";
+import {
+  type ApiRequest,
+  del,
+  errorText,
+  type Guest,
+  get,
+  post,
+  put,
+  type Resource,
+  refusalOf,
+  send,
+  url,
+  useQuery,
+} from "@/api";
 import { cliCommand } from "@/lib/cli";
 import { sentences, splitList } from "@/lib/format";
 import { c, msgid, plural, t } from "@/lib/i18n";
 import { backupStorages } from "@/pages/backup/fields";
-import { can, guestLabel, guestPath, guests, nodeOffline, onlineNodes } from "@/state";
+import { can, guestLabel, guestPath, guests, nodeOffline, onlineNodes, resources } from "@/state";
 import { isUpid, waitForTask } from "@/state/tasks";
 import {
   type Action,
@@ -218,6 +231,8 @@ function openBulk({ label, warning, fields, request, obstacle: ownObstacle = loc
 
   async function submit(values: Values) {
     results.value = Object.fromEntries(Object.entries(results.value).filter(([, { state }]) => state === "done"));
+    // The inventory lags, and may still show the lock of the previous action.
+    resources.value = await get<Resource[]>("/cluster/resources");
     // The workers share one iterator.
     const queue = remaining(values).values();
     async function work() {
