@@ -96,7 +96,7 @@ def vm_start(client: kvorum.Client, daemon: Any, rounds: int) -> Row:
         (lambda: wait(guests.start(100)), stop),
         (lambda: daemon.createXML(xml), stop),
         rounds=rounds,
-        target=1.15,
+        target=1.05,
     )
 
 

@@ -15,7 +15,7 @@ import ssl
 import subprocess
 import tarfile
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
@@ -35,6 +35,8 @@ INCUS_PORT = 8443
 INCUS_DIR = "/var/lib/vz/incus"
 TEMPLATE = "/var/lib/vz/template/cache/busybox.tar.gz"
 MEMORY_TARGET = 1.4
+COMMAND = "list no VMs, command line"
+COMMAND_TARGET_MS = 150
 # Lets the daemons finish what one operation has set off, so that it does not count towards the next.
 PAUSE_S = 0.3
 
@@ -84,7 +86,7 @@ class Kvorum(Rest):
 
     def create(self, number: int) -> None:
         template = f"local:vztmpl/{Path(TEMPLATE).name}"
-        self.call("POST", "?wait=60", vmid=number, ostemplate=template, rootfs="local:0", ostype="unmanaged")
+        self.call("POST", "?wait=60", vmid=number, ostemplate=template, rootfs="local:0")
 
     def steps(self) -> Steps:
         return {
@@ -92,8 +94,9 @@ class Kvorum(Rest):
             "start": lambda: self.call("POST", f"/{SUBJECT}/status/start?wait=60"),
             "status": lambda: self.call("GET", f"/{SUBJECT}/status/current"),
             "list": lambda: self.call("GET", ""),
+            COMMAND: lambda: self._node.run(["kvorum", "vm", "list"]),
             "stop": lambda: self.call("POST", f"/{SUBJECT}/status/stop?wait=60"),
-            "edit": lambda: self.call("PUT", f"/{SUBJECT}/config", description=secrets.token_hex(4)),
+            "edit": lambda: self.call("PUT", f"/{FIRST}/config", description=secrets.token_hex(4)),
             "clone": lambda: self.call("POST", f"/{SUBJECT}/clone?wait=60", newid=CLONE, full=1),
             "delete": lambda: self.call("DELETE", f"/{SUBJECT}?wait=60"),
             "": lambda: self.call("DELETE", f"/{CLONE}?wait=60"),
@@ -101,6 +104,9 @@ class Kvorum(Rest):
 
 
 class Incus(Rest):
+    # What precedes its programs on a command line.
+    env: Sequence[str] = ()
+
     def call(self, method: str, path: str, body: object = None) -> Any:
         content = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
         answer = self.send(method, f"/1.0{path}", content, {})
@@ -128,8 +134,9 @@ class Incus(Rest):
             "start": lambda: self.call("PUT", f"{path}/state", {"action": "start"}),
             "status": lambda: self.call("GET", f"{path}/state"),
             "list": lambda: self.call("GET", "/instances?recursion=1"),
+            COMMAND: lambda: self._node.run([*self.env, "incus", "list", "type=virtual-machine"]),
             "stop": lambda: self.call("PUT", f"{path}/state", {"action": "stop", "force": True}),
-            "edit": lambda: self.call("PATCH", path, {"description": secrets.token_hex(4)}),
+            "edit": lambda: self.call("PATCH", f"/instances/c{FIRST}", {"description": secrets.token_hex(4)}),
             "clone": lambda: self.call("POST", "/instances", copy),
             "delete": lambda: self.call("DELETE", path),
             "": lambda: self.call("DELETE", f"/instances/c{CLONE}"),
@@ -173,6 +180,7 @@ def incus_on(node: Node, root: Path) -> Iterator[Incus]:
         node.run([*env, "incus", "config", "set", f"core.https_address={node.address}:{INCUS_PORT}"])
         node.run([*env, "incus", "config", "trust", "add-certificate", public])
         incus = Incus(node, INCUS_PORT, certificate)
+        incus.env = env
         incus.connect()
         incus.set_up(node.path(TEMPLATE))
         yield incus
@@ -203,7 +211,9 @@ def measure(node: Node, sides: Mapping[str, Kvorum | Incus], rounds: int) -> Ite
         print(f"CPU time of the daemons, {operation}: {format_shares(cpu_ms[operation])}")
         ratio = median_ratio(pair["Kvorum"], pair["Incus"])
         ours = f"{median(pair['Kvorum']):.1f} ms ({ratio:.2f}x)"
-        yield Row("incus", operation, ours, f"{median(pair['Incus']):.1f} ms", bar="<= 1x", is_met=ratio <= 1)
+        bar = f"<= {COMMAND_TARGET_MS} ms" if operation == COMMAND else "<= 1x"
+        is_met = median(pair["Kvorum"]) <= COMMAND_TARGET_MS if operation == COMMAND else ratio <= 1
+        yield Row("incus", operation, ours, f"{median(pair['Incus']):.1f} ms", bar=bar, is_met=is_met)
 
 
 def main() -> None:

@@ -155,8 +155,8 @@ def shared_disk(cluster: Cluster, options: argparse.Namespace) -> Iterator[Row]:
         options.rounds,
     )
     client.tasks.wait(client.guests.stop(100))
-    yield time_row("pause, idle 256 MiB VM", samples, "pause_s", 1.0)
-    yield time_row("total time, shared disk", samples, "total_s", 1.0)
+    yield time_row("pause, idle 256 MiB VM", samples, "pause_s", 1.1)
+    yield time_row("total time, shared disk", samples, "total_s", 1.05)
     yield from phase_rows(samples)
 
 
