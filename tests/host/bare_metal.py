@@ -29,12 +29,8 @@ class Switch(Qemu):
         forwards = [
             f"hostfwd=tcp:127.0.0.1:0-{address}:{port}" for address in ADDRESSES.values() for port in (22, 8006)
         ]
-        netdevs = {"user": ",".join(["user,restrict=on", *forwards])}
-        netdevs |= {f"n{n}": f"stream,server=on,addr.type=unix,addr.path={self.directory}/n{n}" for n in ADDRESSES}
-        arguments = ["-machine", "none"]
-        for name, netdev in netdevs.items():
-            arguments += ["-netdev", f"{netdev},id={name}", "-netdev", f"hubport,id=hub{name},hubid=0,netdev={name}"]
-        self.spawn(arguments)
+        router = ",".join(["user,id=user,restrict=on", *forwards])
+        self.spawn(["-machine", "none", "-netdev", router, "-netdev", "hubport,id=hubuser,hubid=0,netdev=user"])
 
 
 class Machine(Host):
@@ -71,10 +67,7 @@ class Machine(Host):
             "-device",
             f"virtio-net-pci,netdev=lan,romfile=,mac={self.mac('0')}{self.nic_options}",
         ]
-        arguments += [
-            "-netdev",
-            f"stream,id=lan,server=off,addr.type=unix,addr.path={self.switch.directory / self.name}",
-        ]
+        arguments += self.socket_netdev("lan")
         if self.uefi:
             if not (self.directory / "nvram").exists():
                 shutil.copy(OVMF / "OVMF_VARS_4M.ms.fd", self.directory / "nvram")
@@ -82,6 +75,7 @@ class Machine(Host):
             arguments += ["-drive", "if=pflash,format=raw,file=nvram"]
             arguments += ["-global", "driver=cfi.pflash01,property=secure,value=on"]
         self.spawn([*arguments, *self.disks, *hardware], clock)
+        self.connect("lan", self.switch)
         vars(self).pop("api", None)
 
     def start_installer(self, *media):

@@ -55,6 +55,10 @@ def install_package(disk):
         output(IMAGE, "satisfy", base, ", ".join(relations))
         output("cp", "--sparse=always", base, disk)
     output(IMAGE, "run", disk, "dpkg", "--install", f"/mnt/source/{package().relative_to(ROOT)}")
+    reuse_apparmor_cache(disk)
+
+
+def reuse_apparmor_cache(disk):
     if APPARMOR_CACHE.exists():
         output(IMAGE, "run", disk, "tar", "-C", "/var/cache", "-xf", f"/mnt/cache/{APPARMOR_CACHE.name}")
 
@@ -76,14 +80,14 @@ class Group:
         self.lan = Lan(self.directory)
         self._installed = self.directory / "md5sums"
 
-    def up(self):
-        """Provide a running cluster with the checkout's code. A third host is a witness."""
+    def up(self, write_disk=install_package):
+        """Provide a running cluster, by default with the checkout's code. A third host is a witness."""
         checksums = output("dpkg-deb", "--info", package(), "md5sums").decode()
         if self._installed.exists() and all(host.pid for host in self.hosts):
             self.resume()
             self._refresh(checksums)
         else:
-            self.create(install_package)
+            self.create(write_disk)
             write_atomically(APPARMOR_CACHE, output(*self.hosts[0].ssh, "tar -C /var/cache -c apparmor"))
             self._form_cluster()
         self._installed.write_text(checksums)
@@ -101,7 +105,7 @@ class Group:
             (self.directory / name).write_bytes(output(IMAGE, "run", first, "cat", f"/{name}"))
         output("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", self.directory / "key")
         key = (self.directory / "key.pub").read_text()
-        self.lan.start(self.hosts)
+        self.lan.start()
         if network == "dhcp":
             self.lan.serve_dhcp()
         for host in reversed(self.hosts):

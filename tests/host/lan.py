@@ -2,7 +2,7 @@
 
 import subprocess
 
-from host.machine import NICS, SSH_OPTIONS, TIMEOUT_S, Daemon, Qemu
+from host.machine import NICS, SSH_OPTIONS, SWITCH, TIMEOUT_S, Daemon, Qemu
 
 ROUTER = "10.78.0.254"
 
@@ -12,17 +12,15 @@ class Lan:
 
     def __init__(self, directory):
         self.directory = directory
-        self._switch = Qemu(directory / "switch")
+        self._switch = Qemu(directory / SWITCH)
         self._dhcp = Daemon(directory / "dhcp")
 
-    def start(self, hosts):
+    def start(self):
         arguments = ["-machine", "none", "-netdev", "tap,id=router,ifname=lan,script=no,downscript=no"]
         arguments += ["-netdev", "hubport,id=hubrouter,hubid=0,netdev=router"]
-        for host in hosts:
-            for hub, nic in enumerate(NICS):
-                port = f"{host.name}{nic}"
-                arguments += ["-netdev", f"stream,id={port},server=on,addr.type=unix,addr.path={host.directory / nic}"]
-                arguments += ["-netdev", f"hubport,id=hub{port},hubid={hub},netdev={port}"]
+        # A port that drops every frame. A hub stops reading from a port that has no other to send to.
+        for hub, nic in enumerate(NICS):
+            arguments += [*self._switch.socket_netdev(nic), "-netdev", f"hubport,id=hub{hub},hubid={hub},netdev={nic}"]
         self._switch.spawn(arguments, wrapper=["unshare", "--net"])
         self.run("ip", "address", "add", f"{ROUTER}/24", "dev", "lan")
         self.run("ip", "link", "set", "lan", "up")

@@ -27,6 +27,8 @@ PASSWORD = "host-test"
 SPARE_DISKS = ("/dev/vdb", "/dev/vdc", "/dev/vdd", "/dev/vde")
 # eth1 is the port of vmbr0. Each NIC is on a segment of its own, shared with the same NIC of the other hosts.
 NICS = ("eth1", "eth2", "eth3")
+# The directory of a group's switch, beside those of its hosts.
+SWITCH = "switch"
 SERVICES = ("kvorum-clusterfs", "kvorum-keeper", "kvorum-agent", "kvorum-ha", "kvorum-gateway")
 SSH_OPTIONS = (
     *("IdentitiesOnly=yes", "BatchMode=yes", "LogLevel=ERROR", "StrictHostKeyChecking=no"),
@@ -82,6 +84,23 @@ class Qemu(Daemon):
         program.symlink_to(shutil.which("qemu-system-x86_64"))
         subprocess.run([*wrapper, program, *common, *arguments], cwd=self.directory, env=environment, check=True)
 
+    def socket_netdev(self, nic):
+        """Return the arguments of a netdev that listens on a socket, for `connect`."""
+        (self.directory / nic).unlink(missing_ok=True)
+        return ["-netdev", f"stream,id={nic},server=on,addr.type=unix,addr.path={self.directory / nic}"]
+
+    def connect(self, nic, switch, hub=0):
+        """Plug a NIC into a hub of another QEMU.
+
+        That one is the client because QEMU's writes to an accepted socket block. A rebooting host reads nothing, and
+        would stop the traffic between all others.
+        """
+        path = self.directory / nic
+        wait_for(path.exists, path)
+        port = f"{nic}-{self.pid}"
+        switch.qmp("netdev_add", {"type": "stream", "id": port, "addr": {"type": "unix", "path": str(path)}})
+        switch.qmp("netdev_add", {"type": "hubport", "id": f"hub-{port}", "hubid": hub, "netdev": port})
+
     def monitor(self, command):
         """Run a QEMU monitor command, such as `set_link eth2 off`, and return its output."""
         return self.qmp("human-monitor-command", {"command-line": command})
@@ -114,13 +133,15 @@ class Host(Qemu):
         arguments += ["-chardev", "file,id=console,path=console.log,append=on", "-serial", "chardev:console"]
         arguments += ["-netdev", f"user,id=eth0,restrict=on,{forwards}"]
         for nic in NICS:
-            arguments += ["-netdev", f"stream,id={nic},server=off,addr.type=unix,addr.path={self.directory / nic}"]
+            arguments += self.socket_netdev(nic)
         for nic in ("eth0", *NICS):
             arguments += ["-device", f"virtio-net-pci,netdev={nic},romfile=,mac={self.mac(nic)}"]
         for disk in ("vda", *(Path(device).name for device in SPARE_DISKS)):
             arguments += ["-drive", f"id={disk},file={disk}.raw,format=raw,if=none,cache=unsafe,discard=unmap"]
             arguments += ["-device", f"virtio-blk-pci,drive={disk},serial={self.name}-{disk}"]
         self.spawn([*arguments, *hardware], SLOW_CLOCK)
+        for hub, nic in enumerate(NICS):
+            self.connect(nic, Qemu(self.directory.parent / SWITCH), hub)
         vars(self).pop("api", None)
 
     def mac(self, nic):

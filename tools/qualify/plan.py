@@ -5,7 +5,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 
-MAX_MINUTES = 45
+# The longest tests that cannot be split take nearly 50.
+MAX_MINUTES = 60
 
 
 class QualifyError(Exception):
