@@ -9,7 +9,7 @@ from kvorum.errors import InvalidInput
 TOTAL_MAX_BYTES = 2 << 20
 _IMPORTED = re.compile(
     r"(storage|status|user|domains|datacenter|ha/(resources|groups|rules)|mapping/(pci|usb|dir)|priv/(token|tfa))\.cfg"
-    r"|(jobs|replication|(priv/)?notifications|sdn/(zones|vnets|subnets))\.cfg|vzdump\.cron"
+    r"|(jobs|replication|(priv/)?notifications|sdn/(zones|vnets|subnets|fabrics))\.cfg|vzdump\.cron"
     r"|sdn/pve-ipam-state\.json|priv/ipam\.db|nodes/[\w-]+/host\.fw|sdn/firewall/\w+\.fw"
     r"|nodes/[\w-]+/(qemu-server|lxc)/[1-9][0-9]{2,8}\.conf|firewall/(cluster|[0-9]+)\.fw"
     r"|priv/(storage|ceph|realm|metricserver)/\w[\w.-]*\.(pw|enc|keyring|secret|master\.pem)",

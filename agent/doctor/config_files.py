@@ -16,6 +16,7 @@ from agent.references.index import DanglingReferences
 from agent.storage import config as storage
 from agent.store.reader import GuestStore
 from ha import configuration as ha
+from kvorum._internal import fabrics
 from kvorum.config import (
     SectionConfig,
     acme_plugins,
@@ -75,6 +76,7 @@ CHECKERS: Mapping[str, Checker] = {
     acme_plugins.PATH: acme_plugins.check_file,
     quotas.QUOTAS_CFG: quotas.check_file,
     "replication.cfg": replication.check_file,
+    fabrics.PATH: fabrics.check_file,
     "sdn/*.cfg": sdn.check_file,
     metric_servers.PATH: metric_servers.check_file,
     "storage.cfg": storage.check,

@@ -19,7 +19,7 @@ from agent.storage import Content, ImageFormat, Storages
 from agent.storage.config import PATH as STORAGE_CFG
 from agent.storage.naming import DIRECTORIES
 from ha.config.resources import RESOURCES_CFG
-from kvorum._internal import hardware_version
+from kvorum._internal import fabrics, hardware_version
 from kvorum.config import GuestConfig, Section, SectionConfig, metric_servers, sdn
 from kvorum.config.backup import JOBS_CFG, VZDUMP_CRON
 from kvorum.config.lines import encode, read_lines
@@ -133,6 +133,9 @@ def _cluster_files(sources: dict[str, bytes], cluster: Cluster, report: Report) 
     def merged(path: str) -> bytes:
         return writes.get(path, cluster.files.get(path, b""))
 
+    if content := sources.pop(fabrics.PATH, b""):
+        item = report[fabrics.PATH]
+        writes[item.path] = pve_sdn.merged_fabrics(content, merged(item.path), cluster.renamed, cluster.nodes, item)
     # Notification targets sort before their secrets.
     for path in sorted({*sources, *[JOBS_CFG] * bool(cron)}):
         item, content = report[path], sources.get(path, b"")

@@ -1,6 +1,6 @@
-"""Pure conversion of Proxmox VE's SDN files to the zones, vnets, subnets and addresses that Kvorum supports."""
+"""Pure conversion of Proxmox VE's SDN files to the zones, vnets, subnets, fabrics and addresses that Kvorum supports."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from ipaddress import ip_network
@@ -9,6 +9,7 @@ import msgspec
 
 from agent.network.sdn import addresses, plan
 from agent.network.sdn.addresses import Address
+from kvorum._internal import fabrics
 from kvorum.config import Section, SectionConfig, sdn
 from kvorum.errors import InvalidInput, KvorumError
 
@@ -18,13 +19,12 @@ from .pve_report import Item, Report
 IPAM_FILES = ("sdn/pve-ipam-state.json", "priv/ipam.db")
 UNSUPPORTED_FILES = {
     "sdn/controllers.cfg": "EVPN, BGP and IS-IS controllers are not supported",
-    "sdn/fabrics.cfg": "fabrics are not supported",
     "sdn/ipams.cfg": "only the built-in IPAM is supported",
     "sdn/dns.cfg": "DNS registration is not supported",
 }
-_UNSUPPORTED_ZONES = {"evpn": "EVPN", "qinq": "QinQ"}
 # Without one of these, guests would be connected differently, so the object is left out instead.
 _ESSENTIAL = {"type", "zone", "vnet", "tag", "bridge", "peers", "nodes", "vlanaware", "isolate-ports", "gateway"}
+_ESSENTIAL |= {"vlan-protocol"}
 
 
 class _Assignment(msgspec.Struct):
@@ -72,10 +72,10 @@ def convert(files: Mapping[str, bytes], report: Report) -> tuple[dict[str, bytes
 
 def _supported(kind: str, section: Section, objects: sdn.Objects, item: Item) -> tuple[sdn.Name, sdn.Settings]:
     """Return an object without the optional settings that cannot apply. Raises InvalidInput for an essential one."""
-    if section.type in _UNSUPPORTED_ZONES:
-        raise InvalidInput(f"{_UNSUPPORTED_ZONES[section.type]} zones are not supported")
+    if section.type == "evpn":
+        raise InvalidInput("EVPN zones are not supported")
     if "fabric" in section:
-        raise InvalidInput("fabrics are not supported; list the zone's peers instead")
+        raise InvalidInput("a zone cannot name a fabric; list the nodes' addresses in it as peers instead")
     name = sdn.name_of(kind, replace(section, id=_normalised_subnet_id(section.id)) if kind == "subnet" else section)
     parents = {one: objects[one] for one in (name.zone, name.parent) if one in objects and one != str(name)}
     settings, dropped = sdn.settings_of(section), []
@@ -100,6 +100,29 @@ def _normalised_subnet_id(text: str) -> str:
     with suppress(ValueError):
         return f"{zone}-{str(ip_network(cidr.replace('-', '/'))).replace('/', '-')}"
     return text
+
+
+def merged_fabrics(
+    content: bytes, before: bytes, renamed: Mapping[str, str], nodes: Collection[str], item: Item
+) -> bytes:
+    """Add the supported fabrics and their nodes to this cluster's file."""
+    source = SectionConfig.load(content, fabrics.PATH)
+    item.conflicts += map(str, source.errors)
+    known = fabrics.parse(before)[0]
+    result = before
+    for section in sorted(source, key=lambda one: one.type.endswith("_node")):
+        try:
+            name, settings = fabrics.object_of(section)
+            name = replace(name, node=renamed.get(name.node, name.node))
+            if name.node and name.node not in nodes:
+                raise InvalidInput(f"this cluster has no node '{name.node}' (use --node)")
+            if known.get(str(name)) != fabrics.checked(name.kind, settings):
+                result = fabrics.edited(result, name, settings, is_new=True)
+        except KvorumError as error:
+            item.errors.append(f"{section.type} {section.id} is not imported: {error.message}")
+    if result != before:
+        item.warnings.append("pending: check the names of the interfaces, then run 'kvorum sdn apply'")
+    return result
 
 
 def objects_of(files: Mapping[str, bytes]) -> sdn.Objects:

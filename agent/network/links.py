@@ -18,8 +18,10 @@ NAME_MAX = 15
 _IPV6_CONF = Path("/proc/sys/net/ipv6/conf")
 _IPV4_CONF = Path("/proc/sys/net/ipv4/conf")
 _TIMEOUT_S = 120.0
-# Multicast groups of rtnetlink(7): interfaces, and their IPv4 sysctls.
-LINK_EVENTS, IPV4_OPTION_EVENTS = 1 << 0, 1 << 23
+# Multicast groups of rtnetlink(7): interfaces, and their IPv4 addresses and sysctls.
+LINK_EVENTS = 1 << 0
+IPV4_ADDRESS_EVENTS = 1 << 4
+IPV4_OPTION_EVENTS = 1 << 23
 # Events come in bursts.
 _GATHER_S = 0.1
 

@@ -15,6 +15,7 @@ from ha.config.settings import SETTINGS_CFG
 from ha.fencing.config import FENCE_CFG
 from ha.rules.groups import GROUPS_CFG
 from ha.rules.parser import RULES_CFG
+from kvorum._internal import fabrics
 from kvorum.acme import STANDALONE
 from kvorum.config import acme_plugins, backup, mappings, sdn
 from kvorum.config.options.node import NODE
@@ -41,6 +42,7 @@ _MAIL = SectionType("notification target", {"mailto-user": Kind.user})
 _MAPPING = patterns(
     "mapping", Pattern(Kind.node, r'^\s*map\s(?:.*?,)??\s*node\s*=\s*"?([^\s,"]+)'), header=r"^(\w\S*)\s*$"
 )
+_FABRIC_NODE = r"^\W*\w+_node:\s*[^\s_]+_(\S+)"
 _CONNECT = r"""^\W*connect\s+\S+\s+["']?node=["']?([^\s"']+)"""
 
 # The section configs, by path and section type.
@@ -86,6 +88,8 @@ _OTHER_FILES: list[tuple[str, Scanner]] = [
     ("mapping/pci.cfg", _MAPPING),
     ("mapping/usb.cfg", _MAPPING),
     ("mapping/dir.cfg", _MAPPING),
+    (fabrics.PATH, patterns("fabric", Pattern(Kind.node, _FABRIC_NODE), header=r"_node:\s*([^\s_]+)")),
+    (fabrics.RUNNING, patterns("the applied fabrics", Pattern(Kind.node, _FABRIC_NODE, is_required=False))),
     # The zones' file has the same names, and is the one to correct.
     (sdn.RUNNING, patterns("the applied SDN zones", Pattern(Kind.node, r'"nodes": ?"([^"]*)"', is_required=False))),
     (

@@ -1,4 +1,4 @@
-"""Client for SdnService. Objects are named `ZONE`, `ZONE/VNET` or `ZONE/VNET/CIDR`."""
+"""Client for SdnService. Objects are named `ZONE[/VNET[/CIDR]]` or `fabric:FABRIC[/NODE]`."""
 
 from collections.abc import Mapping
 from typing import TYPE_CHECKING

@@ -10,7 +10,7 @@ import msgspec
 
 from kvorum.errors import ConfigError, InvalidInput
 
-from .lines import Line
+from .lines import Line, terminated
 from .problems import Problem, did_you_mean
 from .properties import parse_bool, parse_int, parse_properties
 from .sections import Section, SectionConfig
@@ -22,22 +22,24 @@ Objects = dict[str, Settings]
 
 FILES = {"zone": "sdn/zones.cfg", "vnet": "sdn/vnets.cfg", "subnet": "sdn/subnets.cfg"}
 RUNNING = "sdn/running.json"
-ZONE_TYPES = ("simple", "vlan", "vxlan")
+ZONE_TYPES = ("simple", "vlan", "qinq", "vxlan")
 _ZONE = ("nodes", "mtu", "ipam")
 KEYS = {
     "simple": (*_ZONE, "dhcp"),
     "vlan": (*_ZONE, "bridge"),
+    "qinq": (*_ZONE, "bridge", "tag", "vlan-protocol"),
     "vxlan": (*_ZONE, "peers", "vxlan-port"),
     "vnet": ("zone", "tag", "alias", "vlanaware", "isolate-ports"),
     "subnet": ("vnet", "gateway", "snat", "dhcp-range", "dhcp-dns-server", "dnszoneprefix"),
 }
-_REQUIRED = {"vlan": "bridge", "vxlan": "peers", "vnet": "zone", "subnet": "vnet"}
+_REQUIRED = {"vlan": "bridge", "qinq": "bridge tag", "vxlan": "peers", "vnet": "zone", "subnet": "vnet"}
 _RANGES = {"mtu": (576, 65520), "vxlan-port": (1, 65535), "tag": (1, (1 << 24) - 1)}
 # A limit of dnsmasq.
 _DHCPV6_PREFIX_MIN = 64
 _PATTERNS = {
     "ipam": ("pve", "pve"),
     "dhcp": ("dnsmasq", "dnsmasq"),
+    "vlan-protocol": (r"802\.1(q|ad)", "802.1q or 802.1ad"),
     "bridge": (r"[A-Za-z][A-Za-z0-9_.-]{1,14}", "a bridge such as vmbr0"),
     "nodes": (r"[A-Za-z0-9,; -]+", "node names separated by commas"),
     "dnszoneprefix": (r"[A-Za-z0-9][A-Za-z0-9.-]{0,252}", "a DNS name"),
@@ -144,24 +146,25 @@ def checked(kind: str, settings: Mapping[str, str]) -> Settings:
     for key in sorted(settings.keys() - {"type", *KEYS[type_]}):
         raise InvalidInput(f"type {type_} does not support {key!r}{did_you_mean(key, KEYS[type_])}", field=key)
     found = {key: text for key, value in settings.items() if (text := _normalised(key, value))}
-    if (required := _REQUIRED.get(type_, "type")) not in found:
+    for required in sorted(set(_REQUIRED.get(type_, "").split()) - found.keys()):
         raise InvalidInput(f"type {type_} needs {required}", field=required)
     return found
 
 
-def settings_of(section: Section) -> Settings:
-    ranges = " ".join(line.value for line in section.lines if line.key == "dhcp-range")
-    return {**section, "type": section.type} | ({"dhcp-range": ranges} if ranges else {})
+def settings_of(section: Section, repeated: str = "dhcp-range") -> Settings:
+    """Return a section's settings. The values of the `repeated` key are joined with spaces."""
+    items = " ".join(line.value for line in section.lines if line.key == repeated)
+    return {**section, "type": section.type} | ({repeated: items} if items else {})
 
 
-def with_settings(section: Section, settings: Mapping[str, str]) -> Section:
-    """Return the section with exactly these settings. Each DHCP range gets its own line."""
-    section = section.without("dhcp-range", *(section.keys() - settings.keys()))
-    for key in sorted(settings.keys() - {"type", "dhcp-range"}):
+def with_settings(section: Section, settings: Mapping[str, str], repeated: str = "dhcp-range") -> Section:
+    """Return the section with exactly these settings. Each item of the `repeated` key gets its own line."""
+    section = section.without(repeated, *(section.keys() - settings.keys()))
+    for key in sorted(settings.keys() - {"type", repeated}):
         section = section.set(key, settings[key])
     header, *lines = section.lines
-    ranges = [Line(f"\tdhcp-range {one}\n", "dhcp-range", one) for one in settings.get("dhcp-range", "").split()]
-    return replace(section, lines=(header, *ranges, *lines))
+    items = [Line(f"\t{repeated} {one}\n", repeated, one) for one in settings.get(repeated, "").split()]
+    return replace(section, lines=(*terminated((header,)), *items, *lines))
 
 
 def name_of(kind: str, section: Section) -> Name:
@@ -212,12 +215,15 @@ def conflicts(objects: Objects) -> Iterator[tuple[str, str]]:
             others.append(network)
         elif name.vnet:
             tag = settings.get("tag", "")
-            if bool(tag) == (zone["type"] == "simple"):
+            stack = ".".join(filter(None, (zone.get("tag"), tag)))
+            if zone["type"] != "qinq" and bool(tag) == (zone["type"] == "simple"):
                 yield "tag", f"{name}: a vnet in a {zone['type']} zone {'has no' if tag else 'needs a'} tag"
-            elif zone["type"] == "vlan" and (int(tag) > VLAN_MAX or settings.get("vlanaware") == "1"):
-                yield "tag", f"{name}: in a vlan zone, the tag is at most {VLAN_MAX} and vlanaware is not supported"
-            elif tag and (owner := tags.setdefault((zone.get("bridge", ""), tag), text)) != text:
-                yield "tag", f"{name} and {owner} both use tag {tag}"
+            elif "bridge" in zone and int(tag or 0) > VLAN_MAX:
+                yield "tag", f"{name}: in a {zone['type']} zone, the tag is at most {VLAN_MAX}"
+            elif stack and (owner := tags.setdefault((zone.get("bridge", ""), stack), text)) != text:
+                yield "tag", f"{name} and {owner} both use tag {stack}"
+        elif int(settings.get("tag", 0)) > VLAN_MAX:
+            yield "tag", f"{name}: the tag is at most {VLAN_MAX}"
         elif len({":" in peer for peer in split(settings.get("peers", ""))}) > 1:
             yield "peers", f"{name}: peers must be all IPv4 or all IPv6"
 

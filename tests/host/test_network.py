@@ -4,6 +4,8 @@ The namespace `switch` stands for the physical network. It is connected to the h
 address ROUTER in VLAN 10.
 """
 
+import re
+
 import pytest
 from proxmoxer import ResourceException
 
@@ -83,6 +85,64 @@ def test_trunks_and_rate_limits(host, guest):
     assert host.run(limits).count("rate 8388Kbit") == 2 and answers(host)
     guest.config.put(net0=f"{NIC},bridge=vmbr1,tag=10")
     assert "rate" not in host.run(limits)
+
+
+@pytest.mark.parametrize(
+    ("zone", "vnet", "nic", "outer"),
+    [
+        ({"type": "qinq", "tag": 40, "vlan-protocol": "802.1ad"}, {"tag": 10}, "", "802.1ad"),
+        ({"type": "qinq", "tag": 40}, {"vlanaware": 1}, ",tag=10", "802.1q"),
+        ({"type": "vlan"}, {"tag": 40, "vlanaware": 1}, ",tag=10", "802.1q"),
+    ],
+    ids=["qinq", "qinq-vlanaware", "vlan-vlanaware"],
+)
+def test_a_vnet_with_two_tags(host, guest, zone, vnet, nic, outer):
+    host.run(f"""ip -n switch link add link br0 name outer up type vlan protocol {outer} id 40
+        ip -n switch link add link outer name inner up mtu 1496 type vlan id 10
+        ip -n switch address add 192.0.2.3/24 dev inner metric 100""")
+    sdn = host.api.cluster.sdn
+    sdn.zones.post(zone="carrier", bridge="vmbr1", **zone)
+    sdn.vnets.post(vnet="tenant", zone="carrier", **vnet)
+    try:
+        host.finish(sdn.put())
+        guest.config.put(net0=f"{NIC},bridge=tenant{nic}")
+        # The largest packet that the vnet's MTU allows.
+        assert answers(host, f"-I inner -M do -s 1468 {GUEST}")
+    finally:
+        guest.config.put(net0=f"{NIC},bridge=vmbr1,tag=10")
+        sdn.vnets("tenant").delete()
+        sdn.zones("carrier").delete()
+        host.finish(sdn.put())
+        host.run("ip -n switch link del outer")
+    assert "tenant" not in host.run("ip -brief link")
+
+
+def test_a_fabric_survives_a_network_reload_and_starts_without_the_agent(host):
+    fabrics = host.api.cluster.sdn.fabrics
+    fabrics.fabric.post(id="mesh", protocol="openfabric", ip_prefix="10.15.0.0/24")
+    fabrics.node("mesh").post(node_id="n1", ip="10.15.0.1", interfaces=["name=eth2"])
+
+    def is_routing():
+        state = host.attempt("ip -brief address; vtysh -c 'show openfabric interface'").stdout
+        return state.count("10.15.0.1/32") == 2 and re.search(r"eth2 .* Up ", state)
+
+    try:
+        host.finish(host.api.cluster.sdn.put())
+        wait_for(is_routing, "the fabric")
+        host.run("ifreload -a")
+        wait_for(is_routing, "the fabric after a reload")
+        host.run(
+            "systemctl stop kvorum-agent frr; for name in lo eth2; do ip address flush dev $name scope global; done"
+        )
+        host.run("ip link set eth2 down; systemctl is-enabled frr; systemctl start frr")
+        wait_for(is_routing, "the fabric without the agent", 180)
+    finally:
+        host.run("systemctl start kvorum-agent")
+        wait_for(fabrics.all.get, "the agent")
+        fabrics.node("mesh")("n1").delete()
+        fabrics.fabric("mesh").delete()
+        host.finish(host.api.cluster.sdn.put())
+    assert "10.15.0.1" not in host.run("ip -brief address")
 
 
 def test_a_bond_survives_a_link_failure(host, guest):

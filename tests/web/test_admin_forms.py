@@ -97,8 +97,13 @@ def test_sdn(ui, api, client):
     ui.add("Add zone", {"Name": "overlay", "Type": "vxlan", "Peers": ["10.77.0.1", "10.77.0.2"]})
     ui.edit("overlay", {"Nodes": ["n1"]})
     has(sdn.zones("overlay").get(), peers="10.77.0.1,10.77.0.2", nodes="n1")
-    for zone in ("tagged", "overlay"):
-        remove(ui, zone)
+    ui.add("Add zone", {"Name": "carrier", "Type": "qinq", "Bridge": "vmbr0", "Service VLAN": "100"})
+    ui.add("Add fabric", {"Name": "mesh", "IPv4 prefix": "10.15.0.0/24"})
+    ui.add("Add node", {"Node": "n1", "IPv4 address": "10.15.0.1", "Interfaces": "nic1\nnic2"})
+    ui.edit(re.compile("10.15.0.1"), {"IPv4 address": "10.15.0.7"})
+    has(sdn.fabrics.node("mesh")("n1").get(), ip="10.15.0.7", interfaces=["name=nic1", "name=nic2"])
+    for name in ("tagged", "overlay", "carrier", re.compile("10.15.0.7"), "mesh"):
+        remove(ui, name)
     ui.add("Add zone", {"Name": "plain", "DHCP": "dnsmasq"})
     ui.add("Add vnet", {"Name": "lab1", "Zone": "plain"})
     ui.edit(re.compile("^lab1"), {"Description": "Test bench"})

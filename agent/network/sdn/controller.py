@@ -1,4 +1,4 @@
-"""Keeps this node's vnets in step with the applied SDN configuration."""
+"""Keeps this node's vnets and fabrics in step with the applied SDN configuration."""
 
 import asyncio
 import contextlib
@@ -12,11 +12,13 @@ from agent.network import links, ports
 from agent.network.host_files import HostFiles
 from agent.references.renaming import read_as
 from agent.store.edit import FileStore
+from kvorum._internal import fabrics
 from kvorum.config.sdn import Objects
 from kvorum.errors import KvorumError, Refused
 from kvorum.ids import Vmid
 
-from . import addresses, dhcp, plan, routing, store
+from . import addresses, dhcp, fabric_driver, fabric_plan, plan, routing, store
+from .fabric_plan import Member
 from .plan import Vnet
 
 log = logging.getLogger(__name__)
@@ -34,12 +36,13 @@ class Controller:
     def __init__(self, context: AgentContext, files: FileStore) -> None:
         self._context, self._store = context, files
         self._host = HostFiles.of(context.paths)
-        # Exists once this node has had a vnet.
+        # Exists once this node has had a vnet or fabric.
         self._directory = self._host.state / "sdn"
         self._lock = asyncio.Lock()
         self._built: Objects | None = None
         self.vnets: dict[str, Vnet] = {}
-        # By vnet.
+        self.fabrics: list[Member] = []
+        # By vnet, and by the name of a fabric.
         self.errors: dict[str, str] = {}
         # The interfaces that must forward IPv4 packets.
         self._forwarding: set[str] = set()
@@ -49,7 +52,7 @@ class Controller:
             with contextlib.suppress(KvorumError, OSError):
                 is_first = True
                 async for change in self._context.store.watch("sdn"):
-                    if is_first or change.written.path.endswith(".json"):
+                    if is_first or change.written.path.endswith((".json", fabrics.RUNNING)):
                         await self.sync()
                     is_first = False
             await asyncio.sleep(RETRY_S)
@@ -57,16 +60,21 @@ class Controller:
     async def repair(self) -> None:
         while True:
             await asyncio.sleep(CHECK_S)
-            if self.vnets or self.errors:
+            if self.vnets or self.fabrics or self.errors:
                 with contextlib.suppress(KvorumError, OSError):
                     await self.sync()
 
     async def keep_forwarding(self) -> None:
-        """Undo what ifupdown2 does at each reload: it turns forwarding off on a bridge that uses DHCP."""
-        async for _ in links.changes(links.IPV4_OPTION_EVENTS):
-            with contextlib.suppress(OSError):
+        """Undo what ifupdown2 does at each reload: it turns forwarding off, and removes a fabric's addresses."""
+        async for _ in links.changes(links.IPV4_OPTION_EVENTS | links.IPV4_ADDRESS_EVENTS):
+            with contextlib.suppress(KvorumError, OSError):
                 for name in self._forwarding:
                     links.enable_ipv4_forwarding(name)
+                if self.fabrics and not self._lock.locked():
+                    async with self._lock:
+                        await fabric_driver.restore_links(
+                            [one for one in self.fabrics if one.name.parent not in self.errors]
+                        )
 
     async def ready(self) -> None:
         """Create the vnets if that has not happened since the agent started."""
@@ -92,24 +100,30 @@ class Controller:
 
     async def catch_up(self) -> None:
         """Wait until `vnets` and `errors` describe the latest applied configuration. Raises NoQuorum."""
-        objects = await store.running(self._store, linearizable=True)
-        if self._lock.locked() or objects != self._built:
+        objects = await self._running(linearizable=True)
+        if self._lock.locked() or objects != self._built or self.errors:
             await self.sync()
+
+    async def _running(self, *, linearizable: bool = False) -> Objects:
+        objects = await store.running(self._store, linearizable=linearizable)
+        return objects | await store.running_fabrics(self._store)
 
     async def sync(self) -> None:
         """Build the applied configuration. A vnet's failure goes to `errors` and does not affect the others."""
         async with self._lock:
             node = self._context.require_identity()
-            objects = await store.running(self._store)
-            if not node.witness and any("nodes" in settings for settings in objects.values()):
-                objects = await read_as(self._store, node.name, lambda: store.running(self._store))
-            self.vnets = plan.vnets(objects, node.name)
-            if self.vnets or self._directory.exists():
+            objects = await self._running()
+            if not node.witness and any(settings.keys() & {"nodes", "protocol"} for settings in objects.values()):
+                objects = await read_as(self._store, node.name, self._running)
+            routed = {name: settings for name, settings in objects.items() if name.startswith(fabrics.PREFIX)}
+            self.vnets = plan.vnets({name: objects[name] for name in objects.keys() - routed.keys()}, node.name)
+            self.fabrics = fabric_plan.members(routed, node.name)
+            if self.vnets or self.fabrics or self._directory.exists():
                 self._host.require_host()
                 self._directory.mkdir(parents=True, exist_ok=True)
                 errors = await self._build()
                 for name, message in errors.items() - self.errors.items():
-                    log.warning("vnet %s: %s", name, message)
+                    log.warning("SDN %s: %s", name, message)
                 self.errors = errors
             self._built = objects
 
@@ -123,6 +137,9 @@ class Controller:
             except (KvorumError, OSError) as error:
                 errors.update(dict.fromkeys(names, str(error)))
 
+        # First, because a VXLAN zone's peers can be addresses of a fabric.
+        with reporting(*(one.name.parent for one in self.fabrics)):
+            errors |= await fabric_driver.apply(self.fabrics, self._directory / "frr.applied")
         outdated = [name for name, vnet in self.vnets.items() if not _is_current(vnet)]
         removed = [path.name for path in links.SYSFS.iterdir() if _is_vnet(path.name) and path.name not in self.vnets]
         # Tear down first, because vnets can exchange tags and subnets.
@@ -171,7 +188,7 @@ def _is_vnet(name: str) -> bool:
 
 
 def _is_current(vnet: Vnet) -> bool:
-    needed = {"vlan": plan.zone_port, "vxlan": plan.uplink}.get(vnet.zone["type"])
+    needed = {"vlan": plan.zone_port, "qinq": plan.zone_port, "vxlan": plan.uplink}.get(vnet.zone["type"])
     is_connected = needed is None or ports.is_attached(needed(vnet.bridge))
     return is_connected and links.attribute(vnet.bridge, "ifalias") == vnet.alias
 
@@ -179,7 +196,9 @@ def _is_current(vnet: Vnet) -> bool:
 async def _tear_down(name: str, *, is_removed: bool) -> None:
     if is_removed and (users := [port for port, one in ports.guest_ports().items() if one["bridge"] == name]):
         raise Refused(f"it cannot be removed while {', '.join(users)} is attached")
-    commands = [f"link del dev {plan.uplink(name)}"] if links.exists(plan.uplink(name)) else []
+    commands = [
+        f"link del dev {one}" for one in (*plan.lower_links(name), plan.uplink(name))[::-1] if links.exists(one)
+    ]
     commands.append(f"route flush table all dev {name} proto static")
     commands += [f"link set dev {name} alias {plan.ALIAS}", f"address flush dev {name} scope global"]
     await links.batch("ip", commands + ([f"link del dev {name}"] if is_removed else []))
@@ -203,8 +222,15 @@ async def _set_up(vnet: Vnet, host_addresses: list[str], routers: Collection[str
     guests = ports.guest_ports() if links.exists(name) else {}
     await links.batch("ip", ip)
     await links.batch("bridge", bridge)
-    if vnet.zone["type"] == "vlan":
-        await ports.attach(plan.zone_port(name), {"bridge": vnet.zone["bridge"], "tag": vnet.settings["tag"]})
+    for lower in filter(links.exists, plan.lower_links(name)):
+        # The node takes no part in the networks that pass through.
+        links.set_ipv6_option(lower, "disable_ipv6", "1")
+        links.ignore_foreign_arp(lower)
+        await links.batch("ip", [f"link set dev {lower} up"])
+    if "bridge" in vnet.zone:
+        access = {} if vnet.stacked_tags else {"tag": vnet.settings["tag"]}
+        await links.batch("ip", [f"link set dev {plan.uplink(name)} up"])
+        await ports.attach(plan.zone_port(name), {"bridge": vnet.zone["bridge"], **access})
     await links.batch("ip", [f"link set dev {name} alias {vnet.alias}"])
     if any(options["bridge"] == name for options in guests.values()) and (problems := await ports.reattach(guests)):
         raise Refused("; ".join(problems))

@@ -31,9 +31,21 @@ class Vnet:
 
     @property
     def mtu(self) -> str:
-        """The configured MTU, or one that fits the VXLAN headers into 1500 bytes."""
+        """The configured MTU, or one that fits the VXLAN headers or the second VLAN tag into 1500 bytes."""
         peers = self.zone.get("peers", "")
-        return self.zone.get("mtu", "1430" if ":" in peers else "1450" if peers else "1500")
+        tags = len(self.stacked_tags) + ("vlanaware" in self.settings)
+        return self.zone.get("mtu", "1430" if ":" in peers else "1450" if peers else str(1504 - 4 * max(tags, 1)))
+
+    @property
+    def stacked_tags(self) -> list[str]:
+        """The options of the VLAN interfaces between the zone's bridge and the vnet, outermost first.
+
+        A vnet with a single tag needs none, because it is an access port of the zone's bridge.
+        """
+        inner = [f"id {self.settings['tag']}"] if "tag" in self.settings else []
+        if self.zone["type"] == "qinq":
+            return [f"protocol {self.zone.get('vlan-protocol', '802.1q')} id {self.zone['tag']}", *inner]
+        return inner if self.zone["type"] == "vlan" and "vlanaware" in self.settings else []
 
     @property
     def routed(self) -> dict[str, str]:
@@ -61,6 +73,7 @@ class Vnet:
             self.settings.get("tag"),
             self.settings.get("vlanaware"),
             *self.host_routes,
+            *self.stacked_tags,
         )
         suffix = ISOLATED_SUFFIX if "isolate-ports" in self.settings else ""
         return f"{ALIAS}-{hashlib.sha256(repr(state).encode()).hexdigest()[:16]}{suffix}"
@@ -69,6 +82,11 @@ class Vnet:
 def uplink(bridge: str) -> str:
     """Return the name of a vnet's VXLAN interface, or of its end of the veth pair to the zone's bridge."""
     return f"ln_{bridge}"
+
+
+def lower_links(bridge: str) -> list[str]:
+    """Return the names of the interfaces below the uplink of a vnet with stacked tags, lowest first."""
+    return [f"tr_{bridge}", f"sv_{bridge}"]
 
 
 def zone_port(bridge: str) -> str:
@@ -108,8 +126,14 @@ def link_commands(
         ip += [f"address replace {gateway} dev {name}{' nodad' * (':' in gateway)}" for gateway in vnet.gateways]
         return ip + [f"route replace {cidr} dev {name} proto static" for cidr in vnet.host_routes], []
     bridge = [f"vlan add dev {link} vid 2-{VLAN_MAX}"] if "vlanaware" in vnet.settings else []
-    if vnet.zone["type"] == "vlan":
-        ip.append(f"link add name {link} mtu {vnet.mtu} type veth peer name {zone_port(name)}")
+    if "bridge" in vnet.zone:
+        tags = vnet.stacked_tags
+        chain = [*lower_links(name)[: len(tags)], link]
+        mtu = int(vnet.mtu) + 4 * len(tags)
+        ip.append(f"link add name {chain[0]} mtu {mtu} type veth peer name {zone_port(name)}")
+        for lower, upper, tag in zip(chain, chain[1:], tags, strict=False):
+            mtu -= 4
+            ip.append(f"link add link {lower} name {upper} mtu {mtu} type vlan {tag}")
     else:
         peers, addresses = split(vnet.zone["peers"]), {own.partition("/")[0] for own in host_addresses}
         if not (local := [peer for peer in peers if peer in addresses]):
@@ -117,7 +141,8 @@ def link_commands(
         tunnel = f"id {vnet.settings['tag']} local {local[0]} dstport {vnet.zone.get('vxlan-port', 4789)}"
         ip.append(f"link add name {link} mtu {vnet.mtu} type vxlan {tunnel}")
         bridge += [f"fdb append 00:00:00:00:00:00 dev {link} dst {peer}" for peer in peers if peer not in local]
-    return [*ip, f"link set dev {link} master {name} up"], bridge
+    # A VLAN interface cannot come up before the one below it.
+    return [*ip, f"link set dev {link} master {name}{'' if vnet.stacked_tags else ' up'}"], bridge
 
 
 def _require_unused(cidr: str, gateway: str, host_addresses: Collection[str], routers: Collection[str]) -> None:

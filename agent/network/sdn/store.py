@@ -7,11 +7,12 @@ from functools import partial
 import msgspec
 
 from agent.store.edit import FileStore, change, load
+from kvorum._internal import fabrics
 from kvorum.config import sdn
 from kvorum.config.problems import Problem
 from kvorum.config.sdn import Name, Objects
 from kvorum.config.sections import Section, SectionConfig
-from kvorum.errors import AlreadyExists, InvalidInput, NotFound
+from kvorum.errors import AlreadyExists, ConfigError, InvalidInput, NotFound
 
 
 @dataclass
@@ -20,11 +21,13 @@ class Pending:
     problems: list[Problem] = field(default_factory=list)
     # File versions by kind of object.
     versions: dict[str, int] = field(default_factory=dict)
+    fabrics: Objects = field(default_factory=dict)
+    fabrics_file: bytes = b""
 
     def require_valid(self) -> None:
         if self.problems:
             raise self.problems[0].error()
-        for key, message in sdn.conflicts(self.objects):
+        for key, message in (*sdn.conflicts(self.objects), *fabrics.conflicts(self.fabrics)):
             raise InvalidInput(message, field=key)
 
 
@@ -35,6 +38,9 @@ async def pending(store: FileStore, *, linearizable: bool = False) -> Pending:
         objects, problems = sdn.parse(kind, content)
         found.objects |= objects
         found.problems += problems
+    found.fabrics_file, found.versions["fabric"] = await load(store, fabrics.PATH)
+    found.fabrics, problems = fabrics.parse(found.fabrics_file)
+    found.problems += problems
     return found
 
 
@@ -42,14 +48,30 @@ async def running(store: FileStore, *, linearizable: bool = False) -> Objects:
     return sdn.parse_running((await load(store, sdn.RUNNING, linearizable=linearizable))[0])
 
 
-async def commit(store: FileStore, objects: Objects) -> None:
-    await change(store, sdn.RUNNING, lambda _: (None, msgspec.json.encode(objects)), reason="SDN: apply")
+async def running_fabrics(store: FileStore) -> Objects:
+    """Return the applied fabrics. Raises ConfigError, so that a damaged file does not remove any."""
+    objects, problems = fabrics.parse((await load(store, fabrics.RUNNING))[0], fabrics.RUNNING)
+    if problems:
+        raise ConfigError(str(problems[0]), remedy="run 'kvorum sdn apply'")
+    return objects
+
+
+async def commit(store: FileStore, applied: Pending) -> None:
+    await change(store, fabrics.RUNNING, lambda _: (None, applied.fabrics_file), reason="SDN: apply")
+    await change(store, sdn.RUNNING, lambda _: (None, msgspec.json.encode(applied.objects)), reason="SDN: apply")
 
 
 async def edit(
-    store: FileStore, name: Name, changes: Mapping[str, str] | None, *, is_new: bool = False, version: int = 0
+    store: FileStore, text: str, changes: Mapping[str, str] | None, *, is_new: bool = False, version: int = 0
 ) -> None:
-    """Create or change an object, or delete it if `changes` is None. Refuses to add a conflict."""
+    """Create or change the object named `text`, or delete it if `changes` is None. Refuses to add a conflict."""
+    if text.startswith(fabrics.PREFIX):
+        edited = partial(fabrics.edited, name=fabrics.Name.parse(text), changes=changes, is_new=is_new)
+        await change(
+            store, fabrics.PATH, lambda old: (None, edited(old)), reason=f"SDN: edit {text}", expected_version=version
+        )
+        return
+    name = Name.parse(text)
     known = (await pending(store, linearizable=True)).objects
     others = {other: settings for other, settings in known.items() if Name.parse(other).kind != name.kind}
 
@@ -108,3 +130,5 @@ async def revert(store: FileStore) -> None:
 
     for kind, path in sdn.FILES.items():
         await change(store, path, partial(reset, kind), reason="SDN: revert")
+    applied, _ = await load(store, fabrics.RUNNING)
+    await change(store, fabrics.PATH, lambda _: (None, applied), reason="SDN: revert")

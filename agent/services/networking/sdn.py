@@ -1,10 +1,11 @@
-"""SdnService: zones, vnets, subnets and their addresses."""
+"""SdnService: zones, vnets, subnets and their addresses, and fabrics."""
 
 # ruff: noqa: N802 - the methods are named by the proto
 
 import asyncio
 import contextlib
 import itertools
+from collections.abc import Callable, Iterator
 from ipaddress import ip_address, ip_network
 from typing import Any
 
@@ -12,12 +13,13 @@ from agent.access.caller import current_caller
 from agent.firewall.files import check_sdn_change, remove_file
 from agent.guests.context import OperationContext
 from agent.guests.inventory import GuestFile
-from agent.network.sdn import addresses, lock, plan, store
+from agent.network.sdn import addresses, fabric_driver, lock, plan, store
 from agent.network.sdn.addresses import Address
 from agent.network.sdn.controller import Controller
 from agent.services.node_rpc import NodeRpcService
 from agent.services.registry import Registry
 from agent.tasks import TaskHandle
+from kvorum._internal import fabrics
 from kvorum.config.sdn import Name, Objects, split
 from kvorum.errors import CommandFailed, ConfigError, InvalidInput, KvorumError, NotFound, Refused
 from kvorum.firewall.scope import Scope
@@ -43,6 +45,13 @@ async def _release_addresses(context: OperationContext, _handle: TaskHandle, fil
     await addresses.edit(context.store, lambda known: [one for one in known if one.vmid != file.vmid])
 
 
+def _compared(pending: Objects, running: Objects, version: Callable[[str], int]) -> Iterator[pb.SdnObject]:
+    for name in sorted({*pending, *running}):
+        new, old = pending.get(name), running.get(name)
+        state = "" if new == old else "changed" if new and old else "new" if new else "deleted"
+        yield pb.SdnObject(name=name, settings=new, running=old, state=state, version=version(name))
+
+
 class SdnService(NodeRpcService, sdn_pb2_grpc.SdnServiceServicer):
     def __init__(self, registry: Registry, controller: Controller) -> None:
         super().__init__(registry)
@@ -50,31 +59,31 @@ class SdnService(NodeRpcService, sdn_pb2_grpc.SdnServiceServicer):
 
     async def ListSdnObjects(self, request: pb.ListSdnObjectsRequest, context: Any) -> Any:
         pending, running = await store.pending(self._store), await store.running(self._store)
-        response = pb.ListSdnObjectsResponse(problems=map(str, pending.problems))
-        for name in sorted({*pending.objects, *running}):
-            new, old = pending.objects.get(name), running.get(name)
-            state = "" if new == old else "changed" if new and old else "new" if new else "deleted"
-            version = pending.versions[Name.parse(name).kind]
-            response.objects.add(name=name, settings=new, running=old, state=state, version=version)
-        return response
+        return pb.ListSdnObjectsResponse(
+            problems=map(str, pending.problems),
+            objects=_compared(pending.objects, running, lambda name: pending.versions[Name.parse(name).kind]),
+            fabrics=_compared(
+                pending.fabrics, await store.running_fabrics(self._store), lambda _: pending.versions["fabric"]
+            ),
+        )
 
     async def CreateSdnObject(self, request: pb.CreateSdnObjectRequest, context: Any) -> Any:
         await lock.require(self._store, request.lock_token)
         await self._check_nodes(request.settings.get("nodes", ""))
-        await store.edit(self._store, Name.parse(request.name), dict(request.settings), is_new=True)
+        if request.name.startswith(fabrics.PREFIX):
+            await self._check_nodes(fabrics.Name.parse(request.name).node, "node_id")
+        await store.edit(self._store, request.name, dict(request.settings), is_new=True)
         return pb.CreateSdnObjectResponse()
 
     async def UpdateSdnObject(self, request: pb.UpdateSdnObjectRequest, context: Any) -> Any:
         await lock.require(self._store, request.lock_token)
         await self._check_nodes(request.settings.get("nodes", ""))
-        await store.edit(
-            self._store, Name.parse(request.name), dict(request.settings), version=request.expected_version
-        )
+        await store.edit(self._store, request.name, dict(request.settings), version=request.expected_version)
         return pb.UpdateSdnObjectResponse()
 
-    async def _check_nodes(self, nodes: str) -> None:
+    async def _check_nodes(self, nodes: str, field: str = "nodes") -> None:
         if unknown := set(split(nodes)) - set(await self.forwarding.nodes()):
-            raise InvalidInput(f"node {min(unknown)!r} does not exist", field="nodes", remedy="see 'kvorum node list'")
+            raise InvalidInput(f"node {min(unknown)!r} does not exist", field=field, remedy="see 'kvorum node list'")
 
     async def DeleteSdnObject(self, request: pb.DeleteSdnObjectRequest, context: Any) -> Any:
         await lock.require(self._store, request.lock_token)
@@ -83,7 +92,7 @@ class SdnService(NodeRpcService, sdn_pb2_grpc.SdnServiceServicer):
             objects = (await store.pending(self._store)).objects
             objects.pop(request.name, None)
             await check_sdn_change(self._store, objects | await store.running(self._store))
-        await store.edit(self._store, Name.parse(request.name), None)
+        await store.edit(self._store, request.name, None)
         return pb.DeleteSdnObjectResponse()
 
     async def RevertSdn(self, request: pb.RevertSdnRequest, context: Any) -> Any:
@@ -96,7 +105,8 @@ class SdnService(NodeRpcService, sdn_pb2_grpc.SdnServiceServicer):
     async def LockSdn(self, request: pb.LockSdnRequest, context: Any) -> Any:
         await lock.require(self._store, "")
         pending = await store.pending(self._store, linearizable=True)
-        if not request.allow_pending and pending.objects != await store.running(self._store):
+        running = await store.running(self._store) | await store.running_fabrics(self._store)
+        if not request.allow_pending and pending.objects | pending.fabrics != running:
             raise Refused("the SDN configuration has pending changes", remedy="apply or revert them first")
         return pb.LockSdnResponse(lock_token=await lock.acquire(self._store, current_caller().author))
 
@@ -115,13 +125,13 @@ class SdnService(NodeRpcService, sdn_pb2_grpc.SdnServiceServicer):
         held = await lock.require(self._store, request.lock_token)
         pending = await store.pending(self._store, linearizable=True)
         pending.require_valid()
-        await self._require_safe(pending.objects)
+        await self._require_safe(pending)
         await check_sdn_change(self._store, pending.objects)
         removed: set[str] = set()
         with contextlib.suppress(ConfigError):
             removed = plan.vnets(await store.running(self._store)).keys() - plan.vnets(pending.objects).keys()
         # Clients take the lock again without waiting for the task, and must then find no pending changes.
-        await store.commit(self._store, pending.objects)
+        await store.commit(self._store, pending)
         for vnet in removed:
             await remove_file(self._store, Scope("vnet", vnet), "delete vnet")
         await self._release(request, held)
@@ -137,19 +147,34 @@ class SdnService(NodeRpcService, sdn_pb2_grpc.SdnServiceServicer):
             failures = []
             for line in plan.unserved(pending.objects):
                 handle.warn(line)
-            for one in await self._cluster_status():
+            # Not refused, because the node may have left, or may join later.
+            nodes = await self.forwarding.nodes()
+            for name in map(fabrics.Name.parse, pending.fabrics):
+                if name.node and name.node not in nodes:
+                    remedy = f"correct the name, or run 'kvorum sdn delete {name}'"
+                    handle.warn(f"{name}: node {name.node} is not in the cluster; {remedy}")
+            status = await self._cluster_status()
+            for one in itertools.chain[pb.FabricStatus | pb.VnetStatus](status.fabrics, status.vnets):
                 line = f"{one.node}: {one.name}: {one.error or 'available'}"
                 (handle.warn if one.error else handle.log)(line)
                 if one.error and not one.error.startswith(_UNKNOWN):
                     failures.append(line)
             if failures:
-                raise CommandFailed(failures[0], remedy="the other vnets are applied; see 'kvorum sdn status'")
+                raise CommandFailed(failures[0], remedy="the rest is applied; see 'kvorum sdn status'")
 
         return pb.ApplySdnResponse(task=self.start_task("reloadnetworkall", "", work))
 
-    async def _require_safe(self, objects: Objects) -> None:
+    async def _require_safe(self, pending: store.Pending) -> None:
         """Refuse a configuration that would divert cluster traffic or disconnect a guest."""
+        objects = pending.objects
         members = (await self._context.store.status()).members
+        # A change restarts FRR on all nodes at once, which would break the quorum.
+        for (name, settings), member in itertools.product(pending.fabrics.items(), members):
+            for prefix in fabrics.networks(settings).values():
+                if any(ip_address(one) in prefix for one in (member.address, *(link.address for link in member.links))):
+                    raise Refused(
+                        f"{name}: {prefix} contains an address of node {member.name}", remedy="use another prefix"
+                    )
         for vnet in plan.vnets(objects).values():
             zone_nodes = set(split(vnet.zone.get("nodes", ""))) or {one.name for one in members if not one.witness}
             for (cidr, gateway), member in itertools.product(vnet.routed.items(), members):
@@ -172,30 +197,41 @@ class SdnService(NodeRpcService, sdn_pb2_grpc.SdnServiceServicer):
                     raise Refused(f"vnet {need.subject} is used by guest {guest.vmid}", remedy=f"change its {need.key}")
 
     async def GetSdnStatus(self, request: pb.GetSdnStatusRequest, context: Any) -> Any:
-        return pb.GetSdnStatusResponse(
-            vnets=await (self._status(request.node) if request.node else self._cluster_status())
-        )
+        return await (self._status(request.node) if request.node else self._cluster_status())
 
-    async def _status(self, resource: str) -> list[pb.VnetStatus]:
+    async def _status(self, resource: str) -> pb.GetSdnStatusResponse:
+        response = pb.GetSdnStatusResponse()
         if node := self.forwarding.elsewhere(resource):
-            request = pb.GetSdnStatusRequest(node=resource)
-            return list((await self.forwarding.call(node, request)).vnets)
-        controller = self._controller
+            response.MergeFrom(await self.forwarding.call(node, pb.GetSdnStatusRequest(node=resource)))
+            return response
+        controller, here = self._controller, self.forwarding.node
         await asyncio.shield(controller.catch_up())
-        return [
-            pb.VnetStatus(name=str(vnet.name), node=self.forwarding.node, error=controller.errors.get(name, ""))
-            for name, vnet in controller.vnets.items()
-        ]
+        for name, vnet in controller.vnets.items():
+            response.vnets.add(name=str(vnet.name), node=here, error=controller.errors.get(name, ""))
+        for one in controller.fabrics:
+            error = controller.errors.get(one.name.parent, "")
+            response.fabrics.add(
+                name=one.name.parent, node=here, error=error, unreachable=await fabric_driver.unreachable(one)
+            )
+        return response
 
-    async def _cluster_status(self) -> list[pb.VnetStatus]:
-        async def of(node: str) -> list[pb.VnetStatus]:
+    async def _cluster_status(self) -> pb.GetSdnStatusResponse:
+        async def of(node: str) -> pb.GetSdnStatusResponse:
             try:
-                return await self._status(f"nodes/{node}")
+                found, cause = await self._status(f"nodes/{node}"), "the node's release has no fabrics"
             except KvorumError as error:
-                vnets = plan.vnets(await store.running(self._store), node).values()
-                return [pb.VnetStatus(name=str(one.name), node=node, error=_UNKNOWN + error.message) for one in vnets]
+                found, cause = pb.GetSdnStatusResponse(), error.message
+                for vnet in plan.vnets(await store.running(self._store), node).values():
+                    found.vnets.add(name=str(vnet.name), node=node, error=_UNKNOWN + cause)
+            for name in map(fabrics.Name.parse, () if found.fabrics else await store.running_fabrics(self._store)):
+                if name.node == node:
+                    found.fabrics.add(name=name.parent, node=node, error=_UNKNOWN + cause)
+            return found
 
-        return [row for rows in await asyncio.gather(*map(of, await self.forwarding.nodes())) for row in rows]
+        response = pb.GetSdnStatusResponse()
+        for part in await asyncio.gather(*map(of, await self.forwarding.nodes())):
+            response.MergeFrom(part)
+        return response
 
     async def ListSdnAddresses(self, request: pb.ListSdnAddressesRequest, context: Any) -> Any:
         vnets = plan.vnets(await store.running(self._store) | (await store.pending(self._store)).objects)

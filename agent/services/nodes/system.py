@@ -32,7 +32,17 @@ from kvorum.v1 import system_pb2_grpc as rpc
 # The packages that matter for running guests, most important first.
 VERSIONS = (
     *("kvorum", *reboot.KERNELS, "qemu-system-x86", "libvirt-daemon", "lxc", "lxcfs", "amd64-microcode", "apparmor"),
-    *("btrfs-progs", "ceph-common", "ceph-fuse", "chrony", "dnsmasq-base", "fence-agents", "ifupdown", "ifupdown2"),
+    *(
+        "btrfs-progs",
+        "ceph-common",
+        "ceph-fuse",
+        "chrony",
+        "dnsmasq-base",
+        "fence-agents",
+        "frr",
+        "ifupdown",
+        "ifupdown2",
+    ),
     *("intel-microcode", "lego", "lvm2", "nfs-common", "nftables", "open-iscsi", "openvswitch-switch", "ovmf"),
     *("proxmox-backup-client", "python3", "restic", "smartmontools", "swtpm", "systemd", "zfsutils-linux"),
 )

@@ -1,6 +1,6 @@
 """`/cluster/sdn` and `/nodes/{node}/sdn`: zones, vnets, subnets and addresses."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -16,15 +16,19 @@ from kvorum.errors import NotFound, PermissionDenied
 from kvorum.ids import node_resource
 from kvorum.v1 import sdn_pb2 as pb
 
+Row = dict[str, Value]
+
 _text, _flag, _integer = partial(text, optional=True), partial(flag, optional=True), partial(integer, optional=True)
 _SETTINGS: Mapping[str, dict[str, Schema]] = {
     "zone": {
-        "type": _text("simple, vlan or vxlan"),
+        "type": _text("simple, vlan, qinq or vxlan"),
         "nodes": words("Nodes that have the zone; default: all", optional=True),
         "mtu": _integer("MTU of the vnets", minimum=576, maximum=65520),
         "ipam": _text("pve, to record the addresses of containers"),
         "dhcp": _text("dnsmasq, to serve DHCP in a simple zone"),
-        "bridge": _text("Bridge that carries a vlan zone"),
+        "bridge": _text("Bridge that carries a vlan or qinq zone"),
+        "tag": _integer("Outer VLAN ID of a qinq zone", minimum=1, maximum=4094),
+        "vlan-protocol": _text("Type of the outer tag: 802.1q (default) or 802.1ad"),
         "peers": words("Addresses of all nodes of a vxlan zone", optional=True),
         "vxlan-port": _integer("UDP port; default: 4789", minimum=1, maximum=65535),
     },
@@ -45,13 +49,13 @@ _SETTINGS: Mapping[str, dict[str, Schema]] = {
         "dnszoneprefix": _text("Kept, but has no effect: there are no DNS plugins"),
     },
 }
-_VIEWS = {
+VIEWS = {
     "pending": _flag("Show applied settings, with changes in `pending`"),
     "running": _flag("Show applied settings"),
 }
 _VNET = {"vnet": text("Vnet")}
-_LOCK = {"lock-token": _text("Token of the SDN lock, if it is held")}
-_FINISH = _LOCK | {"release-lock": _flag("Release the lock afterwards; default: 1")}
+LOCK = {"lock-token": _text("Token of the SDN lock, if it is held")}
+_FINISH = LOCK | {"release-lock": _flag("Release the lock afterwards; default: 1")}
 
 
 async def _objects(kind: str, call: Call) -> dict[Name, pb.SdnObject]:
@@ -73,14 +77,19 @@ def _values(kind: str, settings: Mapping[str, str]) -> dict[str, Value]:
     return row
 
 
+def viewed(call: Call, one: pb.SdnObject, values: Callable[[Mapping[str, str]], Row], type_key: str) -> Row:
+    """Return an object as the parameters `pending` and `running` ask for it. It is empty if that view lacks it."""
+    new, old = values(one.settings), values(one.running)
+    if call.flag("pending") and one.state:
+        pending = {key: new.get(key, "deleted") for key in {**old, **new} if new and new.get(key) != old.get(key)}
+        return {type_key: (old or new)[type_key], **old, "state": one.state, "pending": pending}
+    return old if call.flag("running") else new
+
+
 async def _rows(kind: str, call: Call) -> list[dict[str, Value]]:
     rows = []
     for name, one in (await _objects(kind, call)).items():
-        new, old = _values(kind, one.settings), _values(kind, one.running)
-        row = old if call.flag("running") else new
-        if call.flag("pending") and one.state:
-            pending = {key: new.get(key, "deleted") for key in {**old, **new} if new and new.get(key) != old.get(key)}
-            row = {"type": (old or new)["type"], **old, "state": one.state, "pending": pending}
+        row = viewed(call, one, partial(_values, kind), "type")
         if row and call.text("type") in ("", row["type"]):
             if name.cidr:
                 network, _, mask = name.cidr.partition("/")
@@ -187,7 +196,7 @@ async def _zone_status(call: Call) -> Value:
     return [{"zone": zone, "status": status} for zone, status in sorted(zones.items())]
 
 
-def _operation(
+def operation(
     route: str, summary: str, handler: Any, rpc: str, parameters: Mapping[str, Schema], *, result: Schema = NULL
 ) -> Operation:
     method, path = route.split()
@@ -211,13 +220,13 @@ def _texts(*names: str, **others: Schema) -> Schema:
 def _collection(kind: str, path: str, parent: dict[str, Schema]) -> Iterator[Operation]:
     item, key, settings = f"{path}/{{{kind}}}", parent | {kind: text(f"ID of the {kind}")}, _SETTINGS[kind]
     row = record({kind: text(), "type": text(), "state": _text(), "digest": text()}, is_open=True)
-    edit = _LOCK | {"delete": words("Settings to remove", optional=True), "digest": _text("Fail if the file has changed")}
-    filters = parent | _VIEWS | ({"type": settings["type"]} if kind == "zone" else {})
-    yield _operation(f"GET {path}", f"List {kind}s", partial(_list, kind), "ListSdnObjects", filters, result=many(row))
-    yield _operation(f"POST {path}", f"Add a {kind}", partial(_create, kind), "CreateSdnObject", settings | key | _LOCK)
-    yield _operation(f"GET {item}", f"Get a {kind}", partial(_get, kind), "ListSdnObjects", key | _VIEWS, result=row)
-    yield _operation(f"PUT {item}", f"Change a {kind}", partial(_update, kind), "UpdateSdnObject", settings | key | edit)
-    yield _operation(f"DELETE {item}", f"Remove a {kind}", partial(_delete, kind), "DeleteSdnObject", key | _LOCK)
+    edit = LOCK | {"delete": words("Settings to remove", optional=True), "digest": _text("Fail if the file has changed")}
+    filters = parent | VIEWS | ({"type": settings["type"]} if kind == "zone" else {})
+    yield operation(f"GET {path}", f"List {kind}s", partial(_list, kind), "ListSdnObjects", filters, result=many(row))
+    yield operation(f"POST {path}", f"Add a {kind}", partial(_create, kind), "CreateSdnObject", settings | key | LOCK)
+    yield operation(f"GET {item}", f"Get a {kind}", partial(_get, kind), "ListSdnObjects", key | VIEWS, result=row)
+    yield operation(f"PUT {item}", f"Change a {kind}", partial(_update, kind), "UpdateSdnObject", settings | key | edit)
+    yield operation(f"DELETE {item}", f"Remove a {kind}", partial(_delete, kind), "DeleteSdnObject", key | LOCK)
 
 
 _IPS = "/cluster/sdn/vnets/{vnet}/ips"
@@ -236,20 +245,20 @@ OPERATIONS = (
                   parameters={"allow-pending": _flag("Lock even if there are pending changes")},
                   result=text("Token").source("lock_token")),
     rpc_operation("DELETE", "/cluster/sdn/lock", "SdnService/UnlockSdn", "Release the SDN lock",
-                  parameters=_LOCK | {"force": _flag("Release it without the token")}),
-    _operation(f"POST {_IPS}", "Reserve an address", _reserve, "ReserveSdnAddress", _ADDRESS),
-    _operation(f"PUT {_IPS}", "Change the address of a MAC address", _reserve, "ReserveSdnAddress",
+                  parameters=LOCK | {"force": _flag("Release it without the token")}),
+    operation(f"POST {_IPS}", "Reserve an address", _reserve, "ReserveSdnAddress", _ADDRESS),
+    operation(f"PUT {_IPS}", "Change the address of a MAC address", _reserve, "ReserveSdnAddress",
                _ADDRESS | {"vmid": _integer("Guest that owns the address", minimum=100, maximum=999_999_999)}),
-    _operation(f"DELETE {_IPS}", "Free an address", _release, "ReleaseSdnAddress", _ADDRESS),
-    _operation("GET /cluster/sdn/ipams", "List address databases", _ipams, "ListSdnObjects", {"type": _text("Filter by type")},
+    operation(f"DELETE {_IPS}", "Free an address", _release, "ReleaseSdnAddress", _ADDRESS),
+    operation("GET /cluster/sdn/ipams", "List address databases", _ipams, "ListSdnObjects", {"type": _text("Filter by type")},
                result=_texts("ipam", "type")),
-    _operation("GET /cluster/sdn/ipams/{ipam}/status", "List addresses", _addresses, "ListSdnAddresses",
+    operation("GET /cluster/sdn/ipams/{ipam}/status", "List addresses", _addresses, "ListSdnAddresses",
                {"ipam": text("Address database", choices=("pve",))},
                result=_texts("zone", "vnet", "subnet", "ip", mac=_text(), vmid=_text())),
-    _operation("GET /cluster/sdn/status", "Get the state of all vnets", _vnet_status, "GetSdnStatus", {}, result=_STATUS),
-    _operation("GET /nodes/{node}/sdn/zones", "Get the state of a node's zones", _zone_status, "GetSdnStatus",
+    operation("GET /cluster/sdn/status", "Get the state of all vnets", _vnet_status, "GetSdnStatus", {}, result=_STATUS),
+    operation("GET /nodes/{node}/sdn/zones", "Get the state of a node's zones", _zone_status, "GetSdnStatus",
                NODE_PATH, result=_texts("zone", "status")),
-    _operation("GET /nodes/{node}/sdn/zones/{zone}/content", "Get the state of a zone's vnets", _vnet_status,
+    operation("GET /nodes/{node}/sdn/zones/{zone}/content", "Get the state of a zone's vnets", _vnet_status,
                "GetSdnStatus", {**NODE_PATH, "zone": text("Zone")}, result=_STATUS),
 )
 # fmt: on

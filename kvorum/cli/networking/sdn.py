@@ -17,6 +17,7 @@ def sdn() -> None:
     """Manage cluster-wide guest networks.
 
     NAME is ZONE, ZONE/VNET or ZONE/VNET/CIDR. Guests use a vnet as their bridge.
+    A routed network between nodes is fabric:FABRIC, and each node in it fabric:FABRIC/NODE.
 
     \b
     Example:
@@ -28,7 +29,7 @@ def sdn() -> None:
 @output_option
 @click.pass_obj
 def list_objects(session: Session, output: str) -> None:
-    """List zones, vnets and subnets.
+    """List zones, vnets, subnets and fabrics.
 
     \b
     Example:
@@ -41,7 +42,7 @@ def list_objects(session: Session, output: str) -> None:
             "state": one.state or "applied",
             "settings": " ".join(map("=".join, sorted(one.settings.items()))),
         }
-        for one in found.objects
+        for one in (*found.objects, *found.fabrics)
     )
     notes = (f"warning: {problem}" for problem in found.problems)
     print_result(output, found, rows=rows, columns=("name", "state", "settings"), notes=notes)
@@ -52,13 +53,15 @@ def list_objects(session: Session, output: str) -> None:
 @click.argument("settings", nargs=-1, metavar="KEY=VALUE...")
 @click.pass_obj
 def create(session: Session, name: str, settings: tuple[str, ...]) -> None:
-    """Add a zone, vnet or subnet.
+    """Add a zone, vnet, subnet or fabric, or a node of a fabric.
 
     \b
     Examples:
       kvorum sdn create nat type=simple dhcp=dnsmasq
       kvorum sdn create nat/web
       kvorum sdn create nat/web/10.10.0.0/24 gateway=10.10.0.1 snat=1
+      kvorum sdn create fabric:mesh protocol=openfabric ip_prefix=10.15.0.0/24
+      kvorum sdn create fabric:mesh/n1 ip=10.15.0.1 'interfaces=nic1 nic2'
     """
     session.client.sdn.create(name, parse_settings(settings))
     click.echo(_PENDING)
@@ -83,7 +86,7 @@ def update(session: Session, name: str, settings: tuple[str, ...]) -> None:
 @click.argument("name")
 @click.pass_obj
 def delete(session: Session, name: str) -> None:
-    """Remove a subnet, or an empty vnet or zone.
+    """Remove a subnet or a fabric's node, or an empty vnet, zone or fabric.
 
     \b
     Example:
@@ -137,14 +140,17 @@ def unlock(session: Session) -> None:
 @output_option
 @click.pass_obj
 def status(session: Session, output: str) -> None:
-    """Show the state of each vnet on each node.
+    """Show the state of each vnet and fabric on each node.
 
     \b
     Example:
       kvorum sdn status
     """
     found = session.client.sdn.status()
-    rows = ({"node": one.node, "vnet": one.name, "status": one.error or "available"} for one in found.vnets)
+    rows = [{"node": one.node, "vnet": one.name, "status": one.error or "available"} for one in found.vnets]
+    for one in found.fabrics:
+        state = f"no route to {', '.join(one.unreachable)}" if one.unreachable else "available"
+        rows.append({"node": one.node, "vnet": one.name, "status": one.error or state})
     print_result(output, found, rows=rows, columns=("node", "vnet", "status"))
 
 

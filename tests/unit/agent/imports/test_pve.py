@@ -7,6 +7,7 @@ from agent.imports.pve import Cluster, paths_to_read, plan_import
 from agent.imports.pve_sdn import objects_of
 from agent.network.sdn import addresses
 from agent.notifications import config as notifications
+from kvorum._internal import fabrics
 from kvorum.config import SectionConfig, backup, replication
 
 VM = "nodes/n1/qemu-server/100.conf"
@@ -108,7 +109,8 @@ SETTINGS = {
 \nsubnet: nat-FD00:0::-64\n\tvnet web\n\nsubnet: wan-10.9.0.0-24\n\tvnet far\n""",
     "sdn/pve-ipam-state.json": b"""{"zones": {"nat": {"subnets": {"10.0.0.0/24": {"ips": {
         "10.0.0.1": {"gateway": 1}, "10.0.0.50": {"vmid": "100", "hostname": "www", "mac": "BC:24:11:00:00:01"}}}}}}}""",
-    "sdn/fabrics.cfg": b"",
+    "sdn/fabrics.cfg": b"""ospf_node: core_pve\n\tinterfaces name=nic1,\n\tinterfaces name=nic2\n\tip 10.5.0.1
+\nospf_fabric: core\n\tarea 0\n\tip_prefix 10.5.0.0/24\n\nospf_node: core_gone\n\tip 10.5.0.2\n\nbgp_fabric: edge\n""",
     "jobs.cfg": b"vzdump: nightly\n\tschedule 2:00\n\tenabled 1\n\tnode pve\n\tvmid 100\n",
     "vzdump.cron": b"""PATH="/usr/bin"\n\n30 2 * * 1,7 root vzdump 100 101 --quiet 1 --exclude-path '/a b' --exclude-path /c
 0 0 1 * * root vzdump --all 1\n""",
@@ -133,14 +135,22 @@ def test_sdn_is_imported_with_its_addresses_and_the_rest_is_named():
     writes, items = plan_settings()
     assert objects_of(writes) == {
         "nat": {"type": "simple", "dhcp": "dnsmasq", "ipam": "pve", "nodes": "n1"},
+        "carrier": {"type": "qinq", "bridge": "vmbr0", "tag": "5"},
         "nat/web": {"type": "vnet", "zone": "nat"},
         "nat/web/10.0.0.0/24": {"type": "subnet", "vnet": "web", "gateway": "10.0.0.1", "snat": "1"},
         "nat/web/fd00::/64": {"type": "subnet", "vnet": "web"},
     }
     assert addresses.parse(writes[addresses.PATH]) == [addresses.Address("web", "10.0.0.50", "bc:24:11:00:00:01", 100)]
     zones = items["sdn/zones.cfg"]
-    assert all(word in text for word, text in zip(("EVPN", "QinQ", "fabrics"), zones.errors, strict=True))
-    assert "without 'dnszone'" in zones.warnings[0] and "fabrics" in items["sdn/fabrics.cfg"].warnings[0]
+    assert all(word in text for word, text in zip(("EVPN", "fabric"), zones.errors, strict=True))
+    assert "without 'dnszone'" in zones.warnings[0]
+    assert fabrics.parse(writes[fabrics.PATH])[0] == {
+        "fabric:core": {"protocol": "ospf", "area": "0", "ip_prefix": "10.5.0.0/24"},
+        "fabric:core/n1": {"protocol": "ospf", "ip": "10.5.0.1", "interfaces": "name=nic1 name=nic2"},
+    }
+    protocol, node = items[fabrics.PATH].errors
+    assert "unsupported protocol 'bgp'" in protocol and "no node 'gone'" in node
+    assert fabrics.PATH not in plan_settings(writes)[0]
     assert items[VM].errors == ["net1: vnet far is not imported: EVPN zones are not supported"]
 
 

@@ -10,11 +10,11 @@ from agent.access import cache
 from agent.hypervisors.capabilities import Nic
 from agent.network.sdn import addresses, plan, store
 from kvorum.config import sdn
-from kvorum.config.sdn import Name
 from kvorum.errors import KvorumError, Refused
 
 SUBNET = "nat/web/10.0.0.0/24"
 FILES = {
+    "sdn/fabrics.cfg": b"",
     "sdn/zones.cfg": b"simple: nat\n\tdhcp dnsmasq\n\tipam pve\n\nvlan: lan\n\tbridge vmbr0\n",
     "sdn/vnets.cfg": b"# note\nvnet: web\n\tzone nat\n\nvnet: office\n\tzone lan\n\ttag 10\n",
     "sdn/subnets.cfg": b"""subnet: nat-10.0.0.0-24
@@ -59,16 +59,17 @@ class Files(dict):
 async def test_mistakes_change_nothing(name, changes, is_new, message):
     files = Files(FILES)
     with pytest.raises(KvorumError, match=message):
-        await store.edit(files, Name.parse(name), changes, is_new=is_new)
+        await store.edit(files, name, changes, is_new=is_new)
     assert files == FILES
 
 
 async def test_revert_restores_the_applied_configuration():
     files = Files(FILES)
-    await store.commit(files, applied := (await store.pending(files)).objects)
-    await store.edit(files, Name.parse(SUBNET), {"snat": "1"})
-    await store.edit(files, Name.parse("lan/office"), None)
-    await store.edit(files, Name.parse("new"), {"type": "simple"}, is_new=True)
+    await store.commit(files, await store.pending(files))
+    applied = await store.running(files)
+    await store.edit(files, SUBNET, {"snat": "1"})
+    await store.edit(files, "lan/office", None)
+    await store.edit(files, "new", {"type": "simple"}, is_new=True)
     assert files["sdn/subnets.cfg"].count(b"\tdhcp-range") == 2
     await store.revert(files)
     assert (await store.pending(files)).objects == applied and b"# note" in files["sdn/vnets.cfg"]

@@ -1,4 +1,4 @@
-import { Ellipsis, Globe, Network, Waypoints } from "lucide-preact";
+import { Ellipsis, Globe, Network, Server, Share2, Waypoints } from "lucide-preact";
 import { useState } from "preact/hooks";
 import { del, get, post, put, type Row, url, useApi, useQuery } from "@/api";
 import { splitList } from "@/lib/format";
@@ -19,21 +19,28 @@ import {
   Table,
   type Values,
 } from "@/ui";
-import { SUBNET_FIELDS, VNET_FIELDS, ZONE_FIELDS } from "./fields";
+import { FABRIC_FIELDS, fabricNodeFields, SUBNET_FIELDS, VNET_FIELDS, ZONE_FIELDS } from "./fields";
 import { SdnAddresses } from "./SdnAddresses";
-import { BASE, type Branch, type Item, KINDS, loadTree, planned, subnetsPath } from "./sdnTree";
+import { BASE, type Branch, DEPTHS, type Item, loadTree, planned, subnetsPath } from "./sdnTree";
 
 type VnetStatus = Row<"/cluster/sdn/status">;
+type FabricStatus = Row<"/cluster/sdn/fabrics/status">;
 
-const LOOKS = { zone: [Globe, t`Zone`], vnet: [Network, t`Vnet`], subnet: [Waypoints, t`Subnet`] } as const;
+const LOOKS = {
+  zone: [Globe, t`Zone`],
+  vnet: [Network, t`Vnet`],
+  subnet: [Waypoints, t`Subnet`],
+  fabric: [Share2, t`Fabric`],
+  member: [Server, t`Node`],
+} as const;
 const CHANGES = { new: t`New`, changed: t`Changed`, deleted: t`Removed` };
 
 const cannotChange = () => needs("/sdn", "SDN.Allocate");
 const ranges = (value: unknown) =>
   ((value ?? []) as Values[]).map((range) => `${range["start-address"]}-${range["end-address"]}`);
 
-/** Return the forms of the zones, of the vnets, or of a vnet's subnets. `parent` is the default for a new vnet. */
-function forms(kind: Branch["kind"], parent = "", actions: Action[] = []) {
+/** Return the forms of one kind of object below `parent`. A fabric's nodes need the settings of the `fabric`. */
+function forms(kind: Branch["kind"], parent = "", actions: Action[] = [], fabric: Item = {}) {
   async function loadSubnet({ subnet }: Item) {
     const values = await get<Values>(subnetsPath(parent) + url`/${subnet}`);
     return { ...values, "dhcp-range": ranges(values["dhcp-range"]) };
@@ -42,12 +49,22 @@ function forms(kind: Branch["kind"], parent = "", actions: Action[] = []) {
     field.name === "zone" && parent ? { ...field, default: parent } : field,
   );
   return crudActions<Item>({
+    idKey: kind,
     ...{
       zone: { noun: c("item").t`zone`, path: `${BASE}/zones`, fields: ZONE_FIELDS },
       vnet: { noun: c("item").t`vnet`, path: `${BASE}/vnets`, fields: vnetFields, referredAs: "bridge" },
       subnet: { noun: c("item").t`subnet`, path: subnetsPath(parent), fields: SUBNET_FIELDS, load: loadSubnet },
+      fabric: { noun: c("item").t`fabric`, path: `${BASE}/fabrics/fabric`, fields: FABRIC_FIELDS, idKey: "id" },
+      member: {
+        noun: c("item").t`node`,
+        path: BASE + url`/fabrics/node/${parent}`,
+        fields: fabricNodeFields({
+          ip_prefix: planned(fabric, "ip_prefix"),
+          ip6_prefix: planned(fabric, "ip6_prefix"),
+        }),
+        idKey: "node_id",
+      },
     }[kind],
-    idKey: kind,
     disabled: cannotChange(),
     actions: () => actions,
     locked: ({ state }) => state === "deleted" && t`Its removal is pending.`,
@@ -60,7 +77,8 @@ function details({ kind, item }: Branch): string {
     planned(item, key) && text(planned(item, key));
   const parts = {
     zone: () => [
-      shown("type", (type) => (type === "simple" ? t`Simple` : String(type).toUpperCase())),
+      shown("type", (type) => (type === "simple" ? t`Simple` : type === "qinq" ? "QinQ" : String(type).toUpperCase())),
+      shown("tag", (tag) => t`Tag ${tag}`),
       shown("bridge", (bridge) => t`on ${bridge}`),
       shown("dhcp", () => "DHCP"),
       shown("nodes", (nodes) => t`only on ${splitList(nodes).join(", ")}`),
@@ -71,6 +89,16 @@ function details({ kind, item }: Branch): string {
       isChecked(planned(item, "snat")) && t`Source NAT`,
       ...ranges(planned(item, "dhcp-range")).map((range) => `DHCP ${range}`),
     ],
+    fabric: () => [
+      shown("protocol", (name) => (name === "ospf" ? "OSPF" : "OpenFabric")),
+      shown("ip_prefix"),
+      shown("ip6_prefix"),
+    ],
+    member: () => [
+      shown("ip"),
+      shown("ip6"),
+      ...((planned(item, "interfaces") ?? []) as string[]).map((one) => one.replace("name=", "")),
+    ],
   };
   return parts[kind]().filter(Boolean).join(", ");
 }
@@ -78,17 +106,22 @@ function details({ kind, item }: Branch): string {
 function renderName({ kind, name }: Branch) {
   const [Icon] = LOOKS[kind];
   return (
-    <span class="inline" style={{ paddingLeft: 20 * KINDS.indexOf(kind) }}>
+    <span class="inline" style={{ paddingLeft: 20 * DEPTHS[kind] }}>
       <Icon />
       {name}
     </span>
   );
 }
 
-/** The pending change of an object, or else the nodes on which a vnet does not work. */
-function State({ branch: { kind, name, item }, statuses }: { branch: Branch; statuses: VnetStatus[] }) {
+/** The pending change of an object, or else the nodes on which a vnet or fabric does not work. */
+function State({ branch, statuses, fabrics }: { branch: Branch; statuses: VnetStatus[]; fabrics: FabricStatus[] }) {
+  const { kind, name, parent, item } = branch;
   if (item.state) return <Badge tone="warning">{t`${CHANGES[item.state]}, not applied`}</Badge>;
-  const own = statuses.filter(({ vnet }) => kind === "vnet" && vnet === name);
+  const asMember = fabrics
+    .filter(({ fabric_id, node }) => kind === "member" && fabric_id === parent && node === name)
+    .map(({ error, unreachable }) => error || (unreachable.length ? t`No route to ${unreachable.join(", ")}` : ""))
+    .map((statusmsg) => ({ node: "", status: statusmsg ? "error" : "available", statusmsg }));
+  const own = [...asMember, ...statuses.filter(({ vnet }) => kind === "vnet" && vnet === name)];
   const faulty = own.filter(({ status }) => status !== "available");
   if (!faulty.length) return own.length ? <Status value="available" /> : null;
   return (
@@ -121,7 +154,7 @@ const apply = (pending: Branch[]) =>
     submitLabel: t`Apply`,
     intro: (
       <>
-        {t`Traffic on changed vnets is briefly interrupted.`}
+        {t`Traffic on changed vnets and fabrics is briefly interrupted.`}
         {pending.length > 0 && <Changes pending={pending} />}
       </>
     ),
@@ -161,15 +194,18 @@ export default function Sdn() {
   const [filtered, showFirewall] = useState<string>();
   const tree = useQuery("sdn", loadTree);
   const status = useApi<VnetStatus[]>(`${BASE}/status`, undefined, { pollMs: 15_000 });
+  const fabrics = useApi<FabricStatus[]>(`${BASE}/fabrics/status`, undefined, { pollMs: 15_000 });
   const pending = tree.data?.filter(({ item }) => item.state) ?? [];
   const vnets = tree.data?.filter(({ kind, item }) => kind === "vnet" && item.state !== "deleted") ?? [];
   const firewall = vnets.find(({ name }) => name === filtered);
   const disabled = cannotChange();
 
   function actions({ kind, name, parent, item }: Branch): Action[] {
-    if (kind === "subnet" || item.state === "deleted") return forms(kind, parent).actions(item);
+    const fabric = tree.data?.find((one) => one.kind === "fabric" && one.name === (parent || name))?.item;
+    const child = ({ zone: "vnet", vnet: "subnet", fabric: "member", subnet: "", member: "" } as const)[kind];
+    if (!child || item.state === "deleted") return forms(kind, parent, [], fabric).actions(item);
     const more = kind === "vnet" ? [{ label: t`Show firewall`, run: () => showFirewall(name) }] : [];
-    const { icon: _icon, ...add } = forms(kind === "zone" ? "vnet" : "subnet", name).add;
+    const { icon: _icon, ...add } = forms(child, name, [], fabric).add;
     return [add, ...forms(kind, parent, more).actions(item)];
   }
 
@@ -177,17 +213,16 @@ export default function Sdn() {
     <>
       {pending.length > 0 && <PendingBanner pending={pending} />}
       <Table
-        title={t`Zones, vnets and subnets`}
+        title={t`Zones and fabrics`}
         ordered
         query={{ data: tree.data, error: tree.error ?? status.error }}
-        rowKey={({ kind, name, parent }) =>
-          kind === "subnet" ? `${parent} ${name}` : kind === "zone" ? `zone/${name}` : name
-        }
+        rowKey={({ kind, name, parent }) => (kind === "vnet" ? name : parent ? `${parent} ${name}` : `${kind}/${name}`)}
         actions={actions}
         empty={t`Add a zone, then a vnet in it, and apply the changes. Guests use the vnet as their bridge.`}
         toolbar={
           <>
             <Button {...forms("zone").add} primary={!pending.length} />
+            <Button {...forms("fabric").add} />
             <Menu
               label={t`More SDN actions`}
               icon={Ellipsis}
@@ -203,7 +238,11 @@ export default function Sdn() {
           { title: t`Name`, value: "name", render: renderName },
           { title: t`Type`, value: ({ kind }) => LOOKS[kind][1] },
           { title: t`Details`, value: details, wrap: true, secondary: true },
-          { title: t`Status`, wrap: true, render: (branch) => <State branch={branch} statuses={status.data ?? []} /> },
+          {
+            title: t`Status`,
+            wrap: true,
+            render: (branch) => <State branch={branch} statuses={status.data ?? []} fabrics={fabrics.data ?? []} />,
+          },
         ]}
       />
       {firewall && (

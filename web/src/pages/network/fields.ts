@@ -117,7 +117,7 @@ export const ZONE_FIELDS: Field[] = [
   {
     name: "type",
     label: t`Type`,
-    options: labelled({ simple: t`Simple`, vlan: "VLAN", vxlan: "VXLAN" }),
+    options: labelled({ simple: t`Simple`, vlan: "VLAN", qinq: "QinQ", vxlan: "VXLAN" }),
     default: "simple",
     required: true,
     createOnly: true,
@@ -130,7 +130,15 @@ export const ZONE_FIELDS: Field[] = [
     options: () => bridgeOptions(onlineNodes.value[0]),
     required: true,
     placeholder: "vmbr0",
-    when: is("vlan"),
+    when: (values) => is("vlan")(values) || is("qinq")(values),
+  },
+  { name: "tag", label: t`Service VLAN`, type: "number", min: 1, max: 4094, required: true, when: is("qinq") },
+  {
+    name: "vlan-protocol",
+    label: t`Protocol`,
+    options: ["802.1q", "802.1ad"],
+    placeholder: "802.1q",
+    when: is("qinq"),
   },
   {
     name: "peers",
@@ -165,4 +173,49 @@ export const SUBNET_FIELDS: Field[] = [
   { name: "dhcp-range", label: t`DHCP ranges`, type: "lines", hint: t`One per line, such as 10.10.0.50-10.10.0.99.` },
   { name: "snat", label: t`Source NAT`, type: "checkbox" },
   { name: "dhcp-dns-server", label: t`DHCP name server`, advanced: true },
+];
+
+const isOspf = (values: Values) => values.protocol === "ospf";
+const seconds = {
+  type: "number",
+  min: 1,
+  max: 600,
+  advanced: true,
+  when: (values: Values) => !isOspf(values),
+} as const;
+
+export const FABRIC_FIELDS: Field[] = [
+  { name: "id", label: t`Name`, required: true, hint: t`2 to 8 letters and digits.` },
+  {
+    name: "protocol",
+    label: t`Protocol`,
+    options: labelled({ openfabric: "OpenFabric", ospf: "OSPF" }),
+    default: "openfabric",
+    required: true,
+    createOnly: true,
+  },
+  {
+    name: "ip_prefix",
+    label: t`IPv4 prefix`,
+    placeholder: "10.15.0.0/24",
+    hint: t`Each node gets one address from it.`,
+  },
+  { name: "ip6_prefix", label: t`IPv6 prefix`, when: (values) => !isOspf(values) },
+  { name: "area", label: t`Area`, default: "0", required: true, when: isOspf },
+  { name: "hello_interval", label: t`Hello interval (s)`, ...seconds },
+  { name: "csnp_interval", label: t`CSNP interval (s)`, ...seconds },
+];
+
+export const fabricNodeFields = (fabric: Values): Field[] => [
+  { name: "node_id", label: t`Node`, options: nodeOptions, required: true },
+  ...[
+    { name: "ip", label: t`IPv4 address`, required: true, hint: String(fabric.ip_prefix ?? "") },
+    { name: "ip6", label: t`IPv6 address`, required: true, hint: String(fabric.ip6_prefix ?? "") },
+  ].filter(({ hint }) => hint),
+  {
+    name: "interfaces",
+    label: t`Interfaces`,
+    type: "lines",
+    hint: t`One per line, such as nic1. They must not be in a bridge or bond.`,
+  },
 ];

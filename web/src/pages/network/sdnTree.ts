@@ -1,17 +1,17 @@
-/** The SDN configuration as the rows of one tree: zones, their vnets, and the subnets of those. */
+/** The SDN configuration as the rows of one tree: zones with their vnets and subnets, then fabrics with their nodes. */
 import { get, url } from "@/api";
 import type { Values } from "@/ui";
 
 export const BASE = "/cluster/sdn";
-export const KINDS = ["zone", "vnet", "subnet"] as const;
+export const DEPTHS = { zone: 0, vnet: 1, subnet: 2, fabric: 0, member: 1 };
 
 /** An object as the API lists it. `state` and `pending` describe a change that is not applied. */
 export type Item = Values & { state?: "new" | "changed" | "deleted"; pending?: Values };
 
 export interface Branch {
-  kind: (typeof KINDS)[number];
+  kind: keyof typeof DEPTHS;
   name: string;
-  /** The name of the zone or vnet above it. */
+  /** The name of the zone, vnet or fabric above it. */
   parent: string;
   item: Item;
 }
@@ -36,7 +36,8 @@ async function withSubnets(item: Item): Promise<Branch[]> {
 }
 
 export async function loadTree(): Promise<Branch[]> {
-  const [zones, vnets] = await Promise.all([list(`${BASE}/zones`), list(`${BASE}/vnets`)]);
+  const paths = ["zones", "vnets", "fabrics/fabric", "fabrics/node"];
+  const [zones, vnets, fabrics, members] = await Promise.all(paths.map((path) => list(`${BASE}/${path}`)));
   const families = await Promise.all(vnets.map(withSubnets));
   const below = (zone: unknown) => families.filter(([vnet]) => vnet.parent === zone).flat();
   return [
@@ -46,5 +47,11 @@ export async function loadTree(): Promise<Branch[]> {
     ]),
     // An edited file can name a zone that does not exist.
     ...families.filter(([vnet]) => !zones.some(({ zone }) => zone === vnet.parent)).flat(),
+    ...fabrics.flatMap((item): Branch[] => [
+      { kind: "fabric", name: String(item.id), parent: "", item },
+      ...members
+        .filter(({ fabric_id }) => fabric_id === item.id)
+        .map((one): Branch => ({ kind: "member", name: String(one.node_id), parent: String(item.id), item: one })),
+    ]),
   ];
 }
