@@ -63,14 +63,14 @@ def if_killed(view: View, killed: Collection[NodeName], now: float) -> tuple[Gue
     """Predict what happens to the guests of the `killed` nodes. The remaining nodes must have quorum."""
     held = {Sid(sid): service for sid, service in view.status.service_status.items() if service.node in killed}
     nodes = {name: _dead(node) if name in killed else node for name, node in view.nodes.items()}
-    played = simulate_rounds(replace(view, nodes=nodes, commands=()), now)
+    played = simulate_rounds(_with_all_guarded(replace(view, nodes=nodes, commands=())), now)
     return tuple(_prediction(sid, held[sid], played, killed) for sid in sorted(held))
 
 
 def if_drained(view: View, node: NodeName, now: float) -> tuple[GuestPrediction, ...] | DrainRejection:
     """Predict what happens to a node's guests if it enters maintenance now."""
     command = Command(PLAN_ID, 1, f"enable-node-maintenance {node}")
-    played = simulate_rounds(replace(view, commands=(command,)), now)
+    played = simulate_rounds(_with_all_guarded(replace(view, commands=(command,))), now)
     answer = played.end.status.answers.get(PLAN_ID)
     if answer is not None and answer.state is AnswerState.refused:
         return DrainRejection(answer.cause)
@@ -171,6 +171,16 @@ def _prediction(sid: Sid, before: Service, played: WhatIfResult, nodes: Collecti
     cause = played.causes.get(sid, service.cause) if is_elsewhere else service.cause
     target = service.node if is_elsewhere else ""
     return GuestPrediction(sid, before.node, target, service.state, cause, service.remedies, waits_for, later_s)
+
+
+def _with_all_guarded(view: View) -> View:
+    """Return the view after every live node has begun to guard the newest resources, which takes it one round."""
+    every = tuple(sorted(view.status.service_status))
+    nodes = dict(view.nodes)
+    for name, node in view.nodes.items():
+        if node.lease is not None and is_fresh(node.lease):
+            nodes[name] = replace(node, lrm=msgspec.structs.replace(node.lrm, tracked=every))
+    return replace(view, nodes=nodes)
 
 
 def _with_actions_applied(view: View, actions: Collection[object]) -> View:

@@ -99,6 +99,12 @@ def test_a_guest_that_its_node_never_guarded_is_not_recovered() -> None:
     assert found[CT].target == N2
 
 
+def test_the_other_nodes_are_expected_to_guard_a_resource_that_was_just_added() -> None:
+    behind = view(node(N2, tracked=(CT,)), node(N3, tracked=(CT,)))
+    assert targets(what_if.if_killed(behind, [N1], 1000.0)) == targets(what_if.if_killed(view(), [N1], 1000.0))
+    assert targets(what_if.if_drained(behind, N1, 1000.0)) == targets(what_if.if_drained(view(), N1, 1000.0))
+
+
 def test_failure_of_empty_node_moves_nothing() -> None:
     assert what_if.if_killed(view(), [N2], 1000.0) == ()
 

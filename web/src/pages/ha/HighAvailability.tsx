@@ -36,13 +36,13 @@ const FIELDS: Field[] = [
   { name: "failback", label: t`Move back to a preferred node`, type: "checkbox", default: 1 },
 ];
 
-async function whatIf(node: string) {
-  const data = await get<Result<"/cluster/ha/what-if">>("/cluster/ha/what-if", { nodes: node });
-  const recovers = data.starts_after_seconds >= 0 && data.outcomes.some((outcome) => outcome.target_node);
-  showDialog(
-    t`If ${node} fails`,
+function WhatIf({ node }: { node: string }) {
+  const query = useApi<Result<"/cluster/ha/what-if">>("/cluster/ha/what-if", { nodes: node }, { pollMs: 5000 });
+  const { data } = query;
+  const recovers = data && data.starts_after_seconds >= 0 && data.outcomes.some((outcome) => outcome.target_node);
+  return (
     <>
-      {data.keeps_quorum ? (
+      {data?.keeps_quorum ? (
         <Notice tone="ok">
           {sentences(
             t`The cluster keeps its quorum.`,
@@ -50,16 +50,19 @@ async function whatIf(node: string) {
           )}
         </Notice>
       ) : (
-        <Notice tone="error">{t`The cluster loses its quorum. All HA guests stop and none is recovered.`}</Notice>
+        data && (
+          <Notice tone="error">{t`The cluster loses its quorum. All HA guests stop and none is recovered.`}</Notice>
+        )
       )}
-      {data.storage_notes.map((text) => (
+      {data?.storage_notes.map((text) => (
         <Notice key={text}>{text}</Notice>
       ))}
-      <Outcomes query={{ data }} stays={t`Stays down`} />
-    </>,
-    true,
+      <Outcomes query={query} stays={t`Stays down`} />
+    </>
   );
 }
+
+const whatIf = (node: string) => showDialog(t`If ${node} fails`, <WhatIf node={node} />, true);
 
 async function explain(sid: string) {
   const { resource, placement, if_lost } = await get<Result<"/cluster/ha/resources/{sid}/explain">>(
