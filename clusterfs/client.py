@@ -169,7 +169,8 @@ class StoreClient:
         elif absent:
             request.precondition.absent = True
         dry_run.stop_before(request)
-        if len(content) <= write_batches.BYTES_MAX:
+        # A batch that waited for the daemon would send its writes even after their callers had cancelled them.
+        if self.is_connected and request.ByteSize() <= write_batches.BYTES_MAX:
             return await self._batches.write((author, source, deadline_s), request)
         answer = await self._call(self._store.WriteEntry, request, deadline_s, author=author, source=source)
         return answer.entry

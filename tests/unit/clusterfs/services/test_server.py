@@ -554,3 +554,24 @@ async def test_writes_of_one_moment_share_a_call_but_not_their_fate(node: Node, 
         ("f69", b"69"),
         ("taken", b"first"),
     }
+
+
+async def test_an_oversized_write_does_not_fail_others_of_the_same_moment(node: Node) -> None:
+    await node.activate()
+    oversized = node.client.write("large", reason="x" * (17 << 20))
+    refused, made = await asyncio.gather(oversized, node.client.write("small"), return_exceptions=True)
+    assert isinstance(refused, errors.QuotaExceeded)
+    assert made.path == "small"
+
+
+async def test_a_write_cancelled_while_the_store_is_unreachable_is_never_sent(node: Node, tmp_path: Path) -> None:
+    await node.activate()
+    socket = tmp_path / "late.sock"
+    async with StoreClient(socket) as client:
+        others = asyncio.all_tasks()
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(client.write("withdrawn"), 0.05)
+        socket.symlink_to(node.socket)
+        await asyncio.gather(*asyncio.all_tasks() - others)
+    with pytest.raises(errors.NotFound):
+        await node.client.get("withdrawn")
