@@ -3,6 +3,7 @@
 import asyncio
 import os
 import re
+import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -18,10 +19,14 @@ from kvorum.errors import AlreadyExists, Refused
 from . import storage_config
 
 TIMEOUT_S = 1800.0
+# These names identify a disk on every node that it is attached to.
+_SHARED_PATH = r"/dev/disk/by-(?:id|uuid|partuuid)/[^\s,]+"
 
 
 async def check_setup(context: OperationContext, plan: SetupPlan, disks: Sequence[HostDisk], storage: str) -> None:
     """Raise Refused or AlreadyExists if the plan could destroy data. `storage` is the ID to add, or empty."""
+    if plan.type == "zfspool" and not shutil.which("zpool"):
+        raise Refused(f"ZFS is not installed on {context.node()}", remedy="run 'kvorum disk install-zfs' for that node")
     for disk in disks:
         await require_empty(disk)
     await require_no_guest(context, disks)
@@ -37,10 +42,10 @@ async def require_no_guest(context: OperationContext, disks: Sequence[HostDisk])
     related = {path for disk in disks for one in await with_partitions(disk) for path in (one.path, disk.parent)}
     for file in await context.inventory.all(linearizable=True):
         # A disk that was passed to a guest may still be blank.
-        paths = re.findall(r"/dev/[^\s,]+", file.text) if file.node == context.node() else []
+        paths = re.findall(r"/dev/[^\s,]+" if file.node == context.node() else _SHARED_PATH, file.text)
         paths += [f"/dev/disk/by-id/{lun}" for lun in re.findall(r"[0-9]\.(scsi-[^\s,]+)", file.text)]
         if used := {await asyncio.to_thread(os.path.realpath, path) for path in paths} & related:
-            raise Refused(f"{min(used)} is used by guest {file.vmid}", remedy="choose another disk")
+            raise Refused(f"{min(used)} is used by guest {file.vmid} on {file.node}", remedy="choose another disk")
 
 
 def _is_taken(unit: Path, mount_point: Path) -> bool:

@@ -54,6 +54,7 @@ async def check_wipe(context: OperationContext, disk: HostDisk) -> None:
             pools.append(pool)
     imported = {one.name for one in await list_pools("zfs")}
     for pool in pools:
+        await _require_not_shared_elsewhere(context, pool)
         if pool.type == "zfs" and pool.name in imported:
             # A disk that has left the pool still has its label, and a spare may not be held open.
             if parts & set(await _devices(pool, ("ONLINE", "AVAIL"))):
@@ -88,6 +89,7 @@ async def check_removal(context: OperationContext, removal: Removal) -> HostPool
     # `zpool destroy` would unmount what it can before it fails.
     if "/" in pool_paths(pool, mounts.current()):
         raise Refused(f"{name} holds the node's system", remedy="reinstall the node to remove it")
+    await _require_not_shared_elsewhere(context, pool)
     await _require_no_volumes(context, pool)
     if pool.type in ("lvm", "lvmthin"):
         # The host also sees the volume groups that a guest has created on a disk that it was given.
@@ -103,12 +105,27 @@ async def check_removal(context: OperationContext, removal: Removal) -> HostPool
     return pool
 
 
+async def _require_not_shared_elsewhere(context: OperationContext, pool: HostPool) -> None:
+    """Raise Refused for the volume group of a shared storage that this node sees, but is not a node of."""
+    config, _ = await storage_config.load(context)
+    for section in config:
+        nodes = section.get_list("nodes") or [context.node()]
+        is_on_pool = (pool.type, pool.name) == ("lvm", section.get("vgname"))
+        if is_on_pool and section.get_bool("shared") and context.node() not in nodes:
+            raise Refused(
+                f"volume group {pool.name} holds the shared storage '{section.id}' of {', '.join(nodes)}",
+                remedy="remove the pool on one of those nodes",
+            )
+
+
 async def _require_no_volumes(context: OperationContext, pool: HostPool) -> None:
     node = context.node()
     guests = await context.inventory.all(linearizable=True)
     replicated = {job.vmid for job in valid_jobs(await load_config(context)) if job.target == node}
     for section in await _storages(context, pool):
-        near = [one for one in guests if one.node == node or one.vmid in replicated or section.get_bool("shared")]
+        # The volumes of a storage that only this node has are here, wherever their guest is.
+        has_all = section.get_bool("shared") or set(section.get_list("nodes")) == {node}
+        near = [one for one in guests if has_all or one.node == node or one.vmid in replicated]
         if uses := uses_of_storage(near, section.id):
             raise Refused(
                 f"guests have volumes or replicas on storage '{section.id}': {format_uses(uses)}",

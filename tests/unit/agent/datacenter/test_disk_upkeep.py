@@ -1,12 +1,15 @@
 """A disk is wiped, and a pool removed, only if nothing uses it. The disk is a loop device."""
 
+import os
 import subprocess
 from dataclasses import replace
 
 import pytest
 
 from agent.datacenter import disk_upkeep, storage_config
+from agent.datacenter.disk_storage import check_setup
 from agent.storage import host_disks
+from agent.storage.disk_setup import plan_setup
 from agent.storage.host_pools import HostPool, PoolDevice
 from agent.storage.mirror_plan import Replacement
 from agent.storage.trash_records import TrashedVolume, TrashEntry, TrashRecords
@@ -76,6 +79,31 @@ async def test_a_disk_is_wiped_only_when_nothing_uses_it(disk, pools, tmp_path):
     assert not (tmp_path / "disk").read_bytes().strip(b"\0")
 
 
+async def test_a_shared_disk_that_only_other_nodes_use_is_kept(disk, pools, monkeypatch):
+    link, resolve = "/dev/disk/by-id/wwn-0x6001", os.path.realpath
+    monkeypatch.setattr(os.path, "realpath", lambda path, **options: disk.path if path == link else resolve(path))
+    guest = "nodes/n2/qemu-server/200.conf"
+    # On another node, the kernel's name is that of another disk.
+    await disk_upkeep.check_wipe(fake_host(FakeStore({guest: f"scsi0: {disk.path}\n"})), disk)
+    with pytest.raises(Refused, match="used by guest 200 on n2"):
+        await disk_upkeep.check_wipe(fake_host(FakeStore({guest: f"scsi0: {link},shared=1\n"})), disk)
+    pools.append(HostPool("lvm", "vg", devices=[PoolDevice(disk.path)]))
+    storage = "lvm: san\n\tvgname vg\n\tnodes n2\n"
+    await disk_upkeep.check_wipe(fake_host(FakeStore({"storage.cfg": storage})), disk)
+    context = fake_host(FakeStore({"storage.cfg": f"{storage}\tshared 1\n"}))
+    with pytest.raises(Refused, match="shared storage 'san' of n2"):
+        await disk_upkeep.check_wipe(context, disk)
+    with pytest.raises(Refused, match="shared storage 'san' of n2"):
+        await disk_upkeep.check_removal(context, disk_upkeep.Removal("lvm", "vg", "", True, False))
+
+
+async def test_a_zfs_pool_without_zfs_is_refused_with_the_command_that_installs_it(monkeypatch):
+    monkeypatch.setenv("PATH", "/nonexistent")
+    with pytest.raises(Refused, match="ZFS is not installed") as caught:
+        await check_setup(fake_host(FakeStore({})), plan_setup("zfs", "tank", ["/dev/new"], {}, ""), [], "")
+    assert "kvorum disk install-zfs" in caught.value.remedy
+
+
 async def test_a_second_volume_group_with_a_storages_name_is_not_taken_for_that_storage(disk, pools):
     pools += [HostPool("lvm", "vg", devices=[PoolDevice(path)]) for path in ("/dev/system", f"{disk.path}p1")]
     with pytest.raises(Refused, match="two volume groups are named vg") as caught:
@@ -128,6 +156,7 @@ async def test_a_disk_that_took_the_old_disks_name_during_the_rebuild_is_kept(di
         ({"nodes/n1/qemu-server/100.conf": "unused0: tank:vm-100-disk-0\n"}, "guests have volumes"),
         ({"nodes/n1/qemu-server/100.conf": "scsi0: /dev/zvol/tank/raw\n"}, "used by guest 100"),
         ({"replication.cfg": "local: 200-0\n\ttarget n1\n"}, "volumes or replicas"),
+        ({"storage.cfg": "zfspool: tank\n\tpool tank\n\tnodes n1\n"}, "guests have volumes .* 200"),
     ],
 )
 async def test_a_pool_that_a_guest_needs_is_kept(pools, files, message):
