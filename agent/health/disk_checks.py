@@ -40,9 +40,9 @@ class _DiskCheck(Check):
     async def run(self, previous: Sequence[Finding]) -> Result:
         if not systemd.is_booted():
             return Result([])
-        return Result(await self._find(self._context.require_identity().name), self.interval_s)
+        return Result(await self._find(self._context.require_identity().name, previous), self.interval_s)
 
-    async def _find(self, node: str) -> list[Finding]:
+    async def _find(self, node: str, previous: Sequence[Finding]) -> list[Finding]:
         raise NotImplementedError
 
 
@@ -54,14 +54,18 @@ class SmartCheck(_DiskCheck):
         super().__init__(context)
         self._known: dict[tuple[str, str], Smart] = {}
 
-    async def _find(self, node: str) -> list[Finding]:
+    async def _find(self, node: str, previous: Sequence[Finding]) -> list[Finding]:
         found: list[Finding] = []
         for disk in (one for one in await host_disks.list_disks() if not one.parent):
             # A disk that sleeps or does not answer keeps its last verdict.
             with suppress(KvorumError):
                 if (smart := await host_disks.smart_report(disk)).health != "UNKNOWN":
                     self._known[disk.path, disk.serial] = smart
-            found += disk_rules.of_smart(node, disk, self._known.get((disk.path, disk.serial), Smart()))
+            if known := self._known.get((disk.path, disk.serial)):
+                found += disk_rules.of_smart(node, disk, known)
+            elif disk.serial:
+                # It has not answered since the agent started.
+                found += [one for one in previous if one.key == f"{node}/{disk_rules.disk_key(disk)}"]
         return found
 
 
@@ -71,7 +75,7 @@ class ArrayCheck(_DiskCheck):
     name = "arrays"
     interval_s = 15.0
 
-    async def _find(self, node: str) -> list[Finding]:
+    async def _find(self, node: str, previous: Sequence[Finding]) -> list[Finding]:
         md, system, btrfs = await asyncio.to_thread(
             lambda: (arrays.md_arrays(), system_mirror.read(), arrays.btrfs_file_systems())
         )
@@ -86,7 +90,7 @@ class ArrayCheck(_DiskCheck):
 class ZfsCheck(_DiskCheck):
     name = "zfs"
 
-    async def _find(self, node: str) -> list[Finding]:
+    async def _find(self, node: str, previous: Sequence[Finding]) -> list[Finding]:
         found: list[Finding] = []
         for pool in await list_pools("zfs"):
             devices = list(leaves((await read_status(pool.name))[1]))
@@ -105,7 +109,7 @@ class ThinPoolCheck(_DiskCheck):
         super().__init__(context)
         self._host = host
 
-    async def _find(self, node: str) -> list[Finding]:
+    async def _find(self, node: str, previous: Sequence[Finding]) -> list[Finding]:
         found: list[Finding] = []
         config, _ = await storage_config.load(self._host)
         for pool in await list_pools("lvmthin"):

@@ -31,10 +31,14 @@ def describe(paths: Iterable[str], disks: Disks) -> str:
     return ", ".join(map(one, sorted(paths)))
 
 
+def disk_key(disk: HostDisk) -> str:
+    """Return a disk's name in the ID of a problem. A path can change at every boot."""
+    return re.sub(r"[^\w.-]+", "_", disk.serial or disk.path.removeprefix("/dev/"))
+
+
 def of_smart(node: str, disk: HostDisk, smart: Smart) -> Iterator[Finding]:
     name = f"Disk {describe([disk.path], {disk.path: disk})} of {node}"
-    # A path can change at every boot.
-    key = re.sub(r"[^\w.-]+", "_", disk.serial or disk.path.removeprefix("/dev/"))
+    key = disk_key(disk)
     if smart.health == "FAILED":
         yield _finding("disk-failing", (node, key), Severity.error, f"{name} fails its SMART check", _REPLACE)
     if (wear := smart.wear_percent or 0) >= WEAR_WARNING_PERCENT:
@@ -60,7 +64,8 @@ def of_md(node: str, arrays: Sequence[MdArray], system: Sequence[MdArray], disks
                 "Keep its disks attached until that ends.",
             )
         cause = f"{name} of {node} is degraded: {state}. Still working: {describe(working, disks) or 'none'}"
-        yield _finding("array-degraded", (node, key), severity, cause, remedy)
+        found = _finding("array-degraded", (node, key), severity, cause, remedy)
+        yield replace(found, level=max(one.missing for one in degraded) - 1)
 
 
 def of_btrfs(node: str, system: Btrfs, disks: Disks) -> Iterator[Finding]:

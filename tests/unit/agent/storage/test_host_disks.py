@@ -4,12 +4,14 @@ import json
 import subprocess
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
-from agent.health import disk_rules
+from agent.health import disk_checks, disk_rules
 from agent.health.model import Severity
-from agent.storage import arrays, zfs_upkeep
+from agent.storage import arrays, host_disks, zfs_upkeep
 from agent.storage.disk_setup import storages_on
 from agent.storage.host_disks import HostDisk, Smart, parse_smart
 from agent.storage.host_pools import HostPool
@@ -17,7 +19,7 @@ from agent.storage.mirror_plan import disk_states, partition_script, plan_replac
 from agent.storage.mounts import Mount
 from agent.storage.zpool_status import Device
 from kvorum.config import SectionConfig
-from kvorum.errors import InvalidInput, Refused
+from kvorum.errors import InvalidInput, Refused, Timeout
 
 A, B, C = "/dev/sda", "/dev/sdb", "/dev/sdc"
 DISKS = {path: HostDisk(path, 1, "ssd", "Model X", f"S-{path[-1]}", "", True, False, "") for path in (A, B, C)}
@@ -134,6 +136,29 @@ def test_smart_problems_name_the_model_and_serial_number(report, expected):
     assert [(one.kind, one.severity) for one in found] == expected
     assert all("Model X, serial S-a" in one.cause and one.key == "n1/S-a" for one in found)
     assert parse_smart({"smartctl": {}}) == Smart()
+
+
+async def test_a_failing_disk_that_does_not_answer_stays_a_problem_after_a_restart(monkeypatch):
+    context = SimpleNamespace(require_identity=lambda: SimpleNamespace(name="n1"))
+    monkeypatch.setattr(disk_checks.systemd, "is_booted", lambda: True)
+
+    async def after_restart(previous, answer, disk=DISKS[A]):
+        monkeypatch.setattr(host_disks, "list_disks", AsyncMock(return_value=[disk]))
+        monkeypatch.setattr(host_disks, "smart_report", AsyncMock(side_effect=[answer]))
+        return (await disk_checks.SmartCheck(context).run(previous)).findings
+
+    failing = await after_restart([], Smart("FAILED"))
+    assert [one.id for one in failing] == ["disk-failing/n1/S-a"]
+    assert await after_restart(failing, Smart()) == failing
+    assert await after_restart(failing, Timeout("smartctl")) == failing
+    assert await after_restart(failing, Smart("PASSED")) == []
+    assert await after_restart(failing, Smart(), replace(DISKS[A], serial="new")) == []
+
+
+def test_a_second_lost_disk_makes_an_array_worse():
+    array = arrays.MdArray("/dev/md7", "raid6", 1, ())
+    first, second = (next(disk_rules.of_md("n1", [replace(array, missing=count)], [], {})) for count in (1, 2))
+    assert second.rank > first.rank
 
 
 def test_pools_report_their_failed_devices_and_their_usage():
