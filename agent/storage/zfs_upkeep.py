@@ -25,7 +25,7 @@ _SECURE_BOOT = Path("/sys/firmware/efi/efivars/SecureBoot-8be4df61-93ca-11d2-aa0
 
 def headers_package() -> str:
     """Return the package that keeps the headers of the running kind of kernel installed."""
-    return "linux-headers-" + re.sub(r"^[0-9][^-]*(-[0-9]+)?-", "", os.uname().release)
+    return "linux-headers-" + re.sub(r"^[0-9][^-]*(-[0-9][^-]*)?-", "", os.uname().release)
 
 
 async def needs_enrolment() -> bool:
