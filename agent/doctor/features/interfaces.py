@@ -25,6 +25,10 @@ async def check(facts: Facts, paths: Paths) -> list[Check]:
 def of_ports(config: HostConfig) -> Iterator[Check]:
     known = config.settings()
     for name, settings in known.items():
+        has_address = {settings.get("method"), settings.get("method6")} - {None, "manual"}
+        if settings["type"] == "eth" and has_address and name in config.auto() and name not in config.present:
+            fix = "find the NIC's new name with 'ip link', and correct it in /etc/network/interfaces"
+            yield Check("bridge-ports", "warning", f"{name} is configured with an address, but does not exist", fix)
         ports = lower_interfaces(settings) if name in config.auto() or name in config.present else {}
         # A pattern names no particular port.
         if {"all", "regex", "glob"} & ports.keys():

@@ -40,6 +40,13 @@ def test_a_missing_port_is_named(files):
     assert (check.name, "enp3s0.5" in check.message) == ("bridge-ports", True)
 
 
+def test_a_missing_nic_with_an_address_of_its_own_is_named(files):
+    files.write(files.current, b"auto eno2\niface eno2 inet static\n\taddress 10.9.0.1/24\niface eno3 inet manual\n")
+    (check,) = of_ports(load(files))
+    assert "eno2" in check.message
+    assert list(of_ports(load(files, "eno2"))) == []
+
+
 def test_pinning_ends_the_warning_about_names(files, tmp_path):
     before = load(files, "enp3s0", "enp3s0.5", "nic0")
     assert [check.name for check in of_ports(before)] == ["nic-names"]
