@@ -68,6 +68,8 @@ _SSH_KEY = re.compile(r"(?:.* )?(?:ssh|ecdsa|sk)-\S+ (AAAA[\w+/=]+)(?: .*)?")
 # The number of fields in a public key, by the start of its type.
 _KEY_FIELDS = {b"ssh-ed25519": 2, b"ssh-rsa": 3, b"ecdsa-": 3, b"sk-ssh-": 3, b"sk-ecdsa-": 4}
 _NIC_NAME = re.compile(r"(?!(lo|all|default)$|(eth|vmbr|bond)\d+$)[a-zA-Z]\w{1,14}", re.ASCII)
+# The patterns that can match udev's `enxa0369f0ab382`. Those with brackets are not checked.
+_MAC_PATTERN = re.compile(r"[a-z]{2}x[0-9a-f]{12}|[a-z0-9]*[*?][a-z0-9*?]*|[^\[]*\[.*")
 _DISK_NAME = re.compile(r"(?!(sd|vd|xvd)[a-z]+\d+$|(nvme\d+n|mmcblk)\d+p\d+$)[\w!-]+", re.ASCII)
 _DOMAIN = re.compile(r"[a-zA-Z0-9-]{1,63}(\.[a-zA-Z0-9-]{1,63})*")
 
@@ -219,7 +221,7 @@ def parse(content: bytes, zones: Collection[str]) -> Answers:
         ssh_keys=tuple(ssh_keys),
         powers_off=values.choice("global.reboot-mode", ["reboot", "power-off"], "reboot") == "power-off",
         network=_network(values),
-        nic=values.filter("network.filter", needs_all=True),
+        nic=_nic_filter(values),
         bond_mode=values.choice("network.bond-mode", BOND_MODES) if "network.bond-mode" in values.values else "",
         vlan=_vlan(values),
         nic_names=_nic_names(values),
@@ -304,7 +306,7 @@ def parse_cidr(text: str) -> Interface:
     if "/" not in text:
         raise InvalidInput("the address needs the prefix length of the LAN", remedy=remedy)
     cidr = ipaddress.ip_interface(_without_zone(text))
-    if not _is_host(cidr.ip, cidr):
+    if not _is_host(cidr.ip, cidr) or (cidr.version == 6 and cidr.ip.is_link_local):
         raise InvalidInput(f"{cidr} is not a host's address", remedy=remedy)
     return cidr
 
@@ -353,6 +355,19 @@ def _network(values: _Values) -> Addresses | None:
     cidr = values.parsed("network.cidr", parse_cidr)
     gateway = values.parsed("network.gateway", lambda text: parse_gateway(text, cidr), "")
     return Addresses(cidr, gateway, values.parsed("network.dns", parse_name_servers, ""))
+
+
+def _nic_filter(values: _Values) -> Filter | None:
+    key = "network.filter"
+    found = values.filter(key, needs_all=True)
+    for name, pattern in found.patterns.items() if found else ():
+        if name == "ID_NET_NAME_MAC" and not _MAC_PATTERN.fullmatch(pattern):
+            remedy = 'write the MAC address after a *, in lower case and without colons, as in "*a0369f0ab382"'
+            raise InvalidInput(f"{key}.{name}: {pattern!r} matches no NIC", field=key, remedy=remedy)
+        if name.startswith("ID_NET_NAME") and "network.bond-mode" in values.values and not set(pattern) & set("*?["):
+            remedy = 'write a pattern such as "eno[12]"'
+            raise InvalidInput(f"{key}.{name} selects one NIC, but a bond needs two", field=key, remedy=remedy)
+    return found
 
 
 def _vlan(values: _Values) -> int:
