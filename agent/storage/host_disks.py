@@ -157,15 +157,17 @@ async def require_idle(disk: HostDisk) -> None:
 
 
 async def wipe(handle: TaskHandle, disk: HostDisk) -> None:
-    """Erase the signatures and the start of a disk and its partitions. Raises Refused if it is not idle."""
+    """Erase the signatures, the start and the end of a disk and its partitions. Raises Refused if it is not idle."""
     await require_idle(disk)
     # Partitions come first, because their devices vanish with the table.
     for one in reversed(await with_partitions(disk)):
         # Without --force, wipefs skips a partition table inside a partition.
         await run_logged(handle, ["wipefs", "--all", *["--force"] * bool(one.parent), one.path])
-        size = f"count={min(one.size_bytes, WIPED_BYTES)}"
-        command = ["dd", "if=/dev/zero", f"of={one.path}", "bs=1M", size, "iflag=count_bytes", "conv=nocreat,fsync"]
-        await run_logged(handle, command)
+        zero = ["dd", "if=/dev/zero", f"of={one.path}", "bs=1M", "iflag=count_bytes", "conv=nocreat,fsync"]
+        await run_logged(handle, [*zero, f"count={min(one.size_bytes, WIPED_BYTES)}"])
+        if one.size_bytes > WIPED_BYTES:
+            # ZFS has two labels at the end, which wipefs can miss and `zpool import` still finds.
+            await run_logged(handle, [*zero, f"count={MIB}", f"seek={one.size_bytes - MIB}", "oflag=seek_bytes"])
     await run(["udevadm", "trigger", "--settle", disk.path], timeout_s=CHANGE_TIMEOUT_S)
 
 

@@ -3,6 +3,7 @@
 import os
 import subprocess
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
@@ -77,6 +78,16 @@ async def test_a_disk_is_wiped_only_when_nothing_uses_it(disk, pools, tmp_path):
     await disk_upkeep.wipe(fake_host(FakeStore({})), InlineHandle(), disk)
     await host_disks.require_empty(replace(disk, usage=""))
     assert not (tmp_path / "disk").read_bytes().strip(b"\0")
+
+
+async def test_a_wipe_erases_the_labels_that_zfs_keeps_at_the_end(disk, tmp_path, monkeypatch):
+    monkeypatch.setattr(host_disks, "WIPED_BYTES", 1 << 20)
+    for path in (disk.path, f"{disk.path}p1"):
+        with Path(path).open("r+b") as stream:
+            stream.seek(-(512 << 10), os.SEEK_END)
+            stream.write(b"old pool")
+    await host_disks.wipe(InlineHandle(), disk)
+    assert (tmp_path / "disk").read_bytes().count(b"old pool") == 0
 
 
 async def test_a_shared_disk_that_only_other_nodes_use_is_kept(disk, pools, monkeypatch):
