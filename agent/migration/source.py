@@ -331,7 +331,13 @@ async def _switch_over(
         log.info("migration %s: the target did not move the config: %s", departure.migration_id, error)
     await carrier.wait_for_exit()
     await hand_over(context, handle, file, departure, target)
-    return await finish_on_target(context, handle, departure, target)
+    try:
+        return await finish_on_target(context, handle, departure, target)
+    except NotFound as error:
+        # A power cut on the target can take its record of the switch-over. Recovery cleans up here.
+        raise CommandFailed(
+            f"guest {file.vmid} moved to {departure.target} but stopped there", remedy="start it"
+        ) from error
 
 
 async def prepare_target(

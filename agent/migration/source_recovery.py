@@ -4,6 +4,7 @@ Each pass checks the source, target and store, then runs the steps from `agent.m
 until all migrations are resolved.
 """
 
+import contextlib
 import logging
 
 from agent.guests.inventory import GuestFile, GuestKind
@@ -142,4 +143,6 @@ async def _close(
         log.warning(
             "migration %s: keeping volumes on %s: %s", departure.migration_id, context.host.node(), departure.copied
         )
+    with contextlib.suppress(KvorumError):
+        await context.host.drivers[GuestKind(departure.kind)].forget(Vmid(departure.vmid))
     context.records.remove(departure)

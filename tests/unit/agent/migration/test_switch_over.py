@@ -13,7 +13,7 @@ from agent.migration.source_recovery import recover_outgoing
 from agent.migration.target_recovery import recover_incoming
 from agent.migration.task import migrate_guest
 from agent.tasks import TaskState
-from kvorum.errors import KvorumError, NoQuorum, Refused
+from kvorum.errors import KvorumError, NoQuorum, Refused, Unreachable
 
 from .two_nodes import HERE, LOCAL, SHARED, SPEC, THERE, VMID, World, run
 from support.guest_fakes import FakeDriver, FakeHandle, fake_host
@@ -200,6 +200,31 @@ async def test_the_source_frees_its_volumes_after_the_target_lost_power(tmp_path
     await recover_outgoing(world.outgoing)
     assert world.store.text(THERE) == LOCAL.replace("disk-0", "disk-1")
     assert world.is_clean() and not world.source_disks.volumes and len(world.target_disks.volumes) == 2
+
+
+async def test_a_power_cut_that_takes_the_unsynced_record_leaves_the_guest_stopped_on_the_target(tmp_path):
+    world = World(tmp_path)
+    finish = world.finish
+
+    async def cut_power(vmid):
+        raise Crash
+
+    async def finish_across_power_cut(migration_id, **options):
+        with contextlib.suppress(Crash):
+            return await finish(migration_id, **options)
+        world.target.states.clear()
+        (tmp_path / f"in/in-{migration_id}.ended").unlink()
+        world.target_records.load()
+        await recover_incoming(world.arrivals)
+        raise Unreachable("n2 does not answer")
+
+    world.arrivals.resume = cut_power
+    world.finish = finish_across_power_cut
+    state, error = await run(world, tmp_path, SPEC)
+    assert state is TaskState.failed and error.startswith("guest 100 moved to n2 but stopped there")
+    await recover_outgoing(world.outgoing)
+    assert world.is_clean() and world.store.text(THERE) == SHARED
+    assert "forget 100" in world.source.calls
 
 
 async def test_the_task_fails_if_the_guest_stops_on_the_target(tmp_path):
