@@ -96,10 +96,11 @@ def _groups(status: Json, *, without: Collection[str]) -> int:
     return sum(count for states, count in found if "stale" in states or not states >= set(without))
 
 
-def recovery_problem(status: Json) -> str:
+def recovery_problem(status: Json, *, is_data_only: bool = False) -> str:
     """Return what Ceph has yet to recover from, or "". Flags and other warnings do not count."""
     checks = status["health"]["checks"]
-    found = [checks[code]["summary"]["message"] for code in ("MON_DOWN", "OSD_DOWN", "MGR_DOWN") if code in checks]
+    codes = ("OSD_DOWN", "MGR_DOWN") if is_data_only else ("MON_DOWN", "OSD_DOWN", "MGR_DOWN")
+    found = [checks[code]["summary"]["message"] for code in codes if code in checks]
     if count := _groups(status, without=("active", "clean")):
         objects = status["pgmap"].get("degraded_objects", 0) + status["pgmap"].get("misplaced_objects", 0)
         found.append(f"{count} placement groups are not clean ({objects} objects to copy)")

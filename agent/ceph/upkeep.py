@@ -68,7 +68,7 @@ async def wait_for_recovery(ceph: Ceph, handle: TaskHandle) -> None:
     since = time.monotonic()
     while True:
         try:
-            problem = rules.recovery_problem(await ceph.ask("status"))
+            problem = rules.recovery_problem(await ceph.ask("status"), is_data_only=True)
         except Unreachable as error:
             problem = error.message
         if problem != last:

@@ -3,17 +3,18 @@
 import random
 import subprocess
 import sys
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from msgspec.structs import replace
 
-from agent.ceph import conf, rules
+from agent.ceph import conf, rules, upkeep
 from agent.ceph.cluster import Answer
 from agent.ceph.plan import DiskFacts, Existing, HostFacts, make_plan, with_defaults
 from agent.update.plan import Options
 from agent.update.readiness import ClusterFacts, cluster_blockers, reboot_blockers
 from gateway.shell.formats import format_result
-from kvorum.errors import InvalidInput
+from kvorum.errors import InvalidInput, Timeout
 from kvorum.v1 import ceph_pb2 as pb
 
 GIB = 1 << 30
@@ -206,6 +207,16 @@ def test_recovery_ignores_flags_and_scrubs():
     assert not rules.recovery_problem(status("active+clean+scrubbing", checks=["OSD_FLAGS"]))
     for one in (status("stale+active+clean"), status("active+undersized"), status(checks=["MON_DOWN"])):
         assert rules.recovery_problem(one)
+
+
+async def test_a_task_that_waits_for_the_data_does_not_wait_for_a_dead_monitor(monkeypatch):
+    for name in ("SETTLE_S", "STALL_S", "POLL_S"):
+        monkeypatch.setattr(upkeep, name, 0)
+    ceph = Mock(ask=AsyncMock(return_value=status("active+clean", checks=["MON_DOWN"])))
+    await upkeep.wait_for_recovery(ceph, Mock())
+    ceph.ask.return_value = status("active+degraded", checks=["MON_DOWN"])
+    with pytest.raises(Timeout, match="not clean"):
+        await upkeep.wait_for_recovery(ceph, Mock())
 
 
 def test_a_down_osd_may_hold_the_only_copy():
