@@ -2,7 +2,7 @@
 
 import os
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
 
@@ -146,10 +146,17 @@ def _without_waiting(command: str, verb: Verb) -> Verb:
 def _run_released(session: Session, program: str, arguments: Sequence[str]) -> int:
     if program in this_node.DIRECTORIES and arguments[0] != "backup":
         # The ID follows the command's name, except for a guest that is being created.
-        for vmid in filter(str.isdecimal, arguments[2:3]):
-            this_node.require_here(session, program, int(vmid))
+        for vmid in _integers(arguments[2:3]):
+            this_node.require_here(session, program, vmid)
     run_native(arguments)
     return 0
+
+
+def _integers(words: Iterable[str]) -> Iterator[int]:
+    """Yield the words that Click accepts as integers, which may have a sign or surrounding white space."""
+    for word in words:
+        with suppress(ValueError):
+            yield int(word)
 
 
 def syntax_of(verb: Verb | Native) -> Syntax:

@@ -421,7 +421,12 @@ def test_config_listings_hide_the_cloud_init_password():
 
 
 @pytest.mark.parametrize(
-    "line", ["qm destroy 200", "qm stop 200 --no-wait", "qm unlock 200", "qm clone 200 201", "pct exec 200 true"]
+    "line",
+    [
+        *("qm destroy 200", "qm stop 200 --no-wait", "qm unlock 200", "qm clone 200 201", "pct exec 200 true"),
+        # IDs as scripts cut them from a table, or read them from a file with CRLF.
+        *("qm destroy ' 200'", "qm destroy '200\r'", "pct stop +200 --no-wait"),
+    ],
 )
 @pytest.mark.parametrize("scope", ["node", "cluster", ""])
 async def test_another_nodes_guest_is_left_alone_unless_the_cluster_keeps_the_wider_scope(
