@@ -99,12 +99,23 @@ def test_a_mesh_routes_around_a_pulled_cable(cluster, fabric):
 
 
 def test_what_would_harm_the_node_is_refused(cluster):
-    api, client, n1, _, _ = cluster
+    api, client, n1, n2, _ = cluster
     api.fabric.post(id="own", protocol="openfabric", ip_prefix=f"{n1.address}/24")
     with pytest.raises(KvorumError, match="contains an address of node"):
         apply(client)
     client.sdn.revert()
     assert api.fabric.get() == []
+
+    api.fabric.post(id="own", protocol="openfabric", ip_prefix="10.15.0.0/24")
+    api.node("own").post(node_id="n1", ip="10.15.0.1")
+    for link in (f"name=ton2,ip={n2.address}/31", f"name=vmbr0,ip={n1.address}/24"):
+        api.node("own")("n1").put(interfaces=[link])
+        with pytest.raises(KvorumError, match="the cluster uses"):
+            apply(client)
+    api.node("own")("n1").delete()
+    api.fabric("own").delete()
+    apply(client)
+    assert f"{n1.address}/24" in addresses(n1) and n2.address not in addresses(n1)
 
     config = n1.path("/etc/frr/frr.conf")
     config.write_text("ip route 192.0.2.0/24 blackhole\n")

@@ -139,7 +139,8 @@ class Controller:
 
         # First, because a VXLAN zone's peers can be addresses of a fabric.
         with reporting(*(one.name.parent for one in self.fabrics)):
-            errors |= await fabric_driver.apply(self.fabrics, self._directory / "frr.applied")
+            applied = self._directory / "frr.applied"
+            errors |= await fabric_driver.apply(self.fabrics, applied, await self._cluster_addresses())
         outdated = [name for name, vnet in self.vnets.items() if not _is_current(vnet)]
         removed = [path.name for path in links.SYSFS.iterdir() if _is_vnet(path.name) and path.name not in self.vnets]
         # Tear down first, because vnets can exchange tags and subnets.
@@ -171,6 +172,11 @@ class Controller:
         with reporting(*(vnet.bridge for vnet in active if vnet.routed)):
             await self._route(active, uplinks)
         return errors
+
+    async def _cluster_addresses(self) -> set[str]:
+        """Return the addresses that a fabric must leave alone, or none if this node is in no fabric."""
+        members = (await self._context.store.status()).members if self.fabrics else ()
+        return {address for one in members for address in (one.address, *(link.address for link in one.links))}
 
     async def _route(self, active: Collection[Vnet], uplinks: routing.Uplinks) -> None:
         script = plan.nat_script(plan.nat_rules(active, uplinks.interfaces))

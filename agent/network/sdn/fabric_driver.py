@@ -58,7 +58,7 @@ def _check_host() -> None:
         raise Refused(f"{CONFIG} has settings of its own; rename it to {CONFIG}.local, which is then included")
 
 
-async def apply(wanted: Collection[Member], applied: Path) -> dict[str, str]:
+async def apply(wanted: Collection[Member], applied: Path, cluster_addresses: Collection[str]) -> dict[str, str]:
     """Configure FRR and the interfaces, and return the problems by fabric.
 
     `applied` is a copy of the configuration that FRR was last started with.
@@ -69,7 +69,8 @@ async def apply(wanted: Collection[Member], applied: Path) -> dict[str, str]:
     present = await _present()
     # One of the fabric's own addresses is no clash, also on an interface that has been renamed.
     own = before | fabric_plan.addresses(fabric_plan.frr_config(wanted))
-    others = {cidr for _, cidr in present} - {cidr for _, cidr in own}
+    # A node that is cut off from the cluster could not receive the correction.
+    others = ({cidr for _, cidr in present} - {cidr for _, cidr in own}) | set(cluster_addresses)
     problems = {one.name.parent: clash for one in wanted if (clash := fabric_plan.clash(one, others))}
     # A fabric that already runs may carry storage, so a later clash is only reported.
     active = [one for one in wanted if one.name.parent not in problems or fabric_plan.is_in(one, _text(applied))]

@@ -87,6 +87,14 @@ def test_frr_accepts_the_configuration(tmp_path):
     }
 
 
+@pytest.mark.parametrize(
+    ("other", "clashes"), [("10.16.0.7/32", True), ("192.0.2.77/24", True), ("192.0.2.1", True), ("192.0.2.2", False)]
+)
+def test_the_prefix_and_the_links_networks_cannot_overlap_an_address_in_use(other, clashes):
+    core, _ = fabric_plan.members(fabrics.parse(FILE)[0], "n1")
+    assert (other in fabric_plan.clash(core, [other, "fe80::1/64"])) == clashes
+
+
 def test_any_file_is_planned_or_has_a_problem():
     generator = random.Random(1)
     for _ in range(500):
