@@ -1,6 +1,5 @@
 """Running a shell command: find its verb, parse the options, call the operation and print the result."""
 
-import os
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, suppress
@@ -211,9 +210,7 @@ def _call(session: Session, verb: Verb, given: Parameters) -> None:
     elif is_piped:
         _print(formats.format_for_pipe(result))
     elif verb.is_formatted:
-        # Python replaces the C locale with a UTF-8 one, so the choice of borders follows the environment instead.
-        is_utf8 = "utf" in (os.environ.get("LC_ALL") or os.environ.get("LANG", "")).lower()
-        _print(formats.format_result(result, api.output, path=operation.path, is_utf8=is_utf8))
+        _print(formats.format_result(result, api.output, path=operation.path, is_utf8=inputs.is_utf8()))
     elif verb.show:
         _print(verb.show(result))
 

@@ -1,6 +1,7 @@
 """Options whose command-line value differs from the API's: passwords to prompt for, and files to read."""
 
 import base64
+import os
 import re
 import sys
 from collections.abc import Callable, Mapping
@@ -85,3 +86,8 @@ def with_unit(size: str) -> str:
     if match := re.fullmatch(r"(\+?)([0-9]{5,18})", size):
         return f"{match[1]}{-(-int(match[2]) // 1024)}K"
     return size
+
+
+def is_utf8() -> bool:
+    """Return whether the locale is UTF-8. The environment decides, since Python replaces the C locale with one."""
+    return "utf" in (os.environ.get("LC_ALL") or os.environ.get("LANG", "")).lower()

@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING, Any
 
 import rich_click as click
 
-from gateway.shell.formats import pretty_json
-from gateway.shell.inputs import file_text
+from gateway.shell.formats import format_result, is_text, pretty_json
+from gateway.shell.inputs import file_text, is_utf8
 from gateway.shell.layouts import Lines, Row, Rows
 from gateway.shell.verb import Parameters, Verb
 from kvorum.config.problems import Problem
@@ -34,6 +34,17 @@ def names(rows: Rows) -> Lines:
 
 def as_json(result: Any) -> Lines:
     yield pretty_json(result)
+
+
+def certificates(api: "Api", verb: Verb, given: Parameters) -> Any:
+    """Return the certificates, or in text format print a table of each one's properties, which scripts search."""
+    rows = api.call(verb.route, given)
+    if not is_text(api.output):
+        return rows
+    for row in rows:
+        for line in format_result(row | {"pem": None}, {**api.output, "noheader": True}, is_utf8=is_utf8()):
+            click.echo(line)
+    return None
 
 
 def set_certificate(api: "Api", verb: Verb, given: Parameters) -> Any:

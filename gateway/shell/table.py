@@ -260,7 +260,7 @@ _PVENODE: Verbs = {
     "task status": Verb(f"GET {_TASK}/status", "upid", is_formatted=True),
     "task log": Verb(f"GET {_TASK}/log", "upid", layouts.lines, run=node_steps.task_log, inherits=False,
                      options={"upid": text("Task ID")}),
-    "cert info": Verb(f"GET {_NODE}/certificates/info", is_formatted=True),
+    "cert info": Verb(f"GET {_NODE}/certificates/info", is_formatted=True, run=node_steps.certificates),
     "cert set": Verb(f"POST {_NODE}/certificates/custom", "certificates key", is_formatted=True,
                      run=node_steps.set_certificate, summary="Install a certificate chain and its key from PEM files"),
     "cert delete": Verb(f"DELETE {_NODE}/certificates/custom", "restart"),

@@ -13,7 +13,7 @@ import pytest
 from click.testing import CliRunner
 
 from gateway.shell import engine, formats, guest_steps, layouts, native, this_node
-from gateway.shell.api import operations
+from gateway.shell.api import Api, operations
 from gateway.shell.parser import REST
 from gateway.shell.table import PROGRAMS
 from gateway.shell.verb import Missing, Native, Verb
@@ -442,6 +442,13 @@ async def test_another_nodes_guest_is_left_alone_unless_the_cluster_keeps_the_wi
     assert (found.exit_code, len(acted)) == ((2, 0) if scope == "node" else (0, 1))
     assert found.stderr.startswith("Configuration file 'nodes/n1/" if scope == "node" else "warning: ")
     assert "guest 200 is on node n2" in found.stderr
+
+
+async def test_certificate_info_has_one_line_for_each_property(agent, monkeypatch):
+    monkeypatch.setattr(Api, "call", lambda *_: [{"fingerprint": one, "pem": "-----BEGIN"} for one in ("AA", "BB")])
+    shown = (await agent.run("pvenode cert info --noborder")).stdout
+    assert shown.splitlines() == ["fingerprint AA", "fingerprint BB"]
+    assert "BEGIN" in (await agent.run("pvenode cert info --output-format json")).stdout
 
 
 async def test_localhost_is_the_node_that_receives_the_request(agent):
