@@ -137,6 +137,14 @@ async def require_ok_to_stop(ceph: Ceph, daemons: Sequence[str]) -> None:
         raise Refused(f"cannot stop {', '.join(daemons)}: {refusal}", remedy=FORCE)
 
 
+async def require_offline(ceph: Ceph, daemon: str, node: str) -> None:
+    """Raise Refused if another node's daemon can be destroyed there. Only that node can remove its unit and files."""
+    if node != ceph.node and any(
+        one.name == node and one.connected for one in (await ceph.context.store.status()).members
+    ):
+        raise Refused(f"{daemon} is on {node}, which is online", remedy=f"add --node {node}")
+
+
 async def delete(ceph: Ceph, guests: OperationContext, handle: TaskHandle, request: pb.DeleteCephDaemonRequest) -> None:
     kind = request.type
     daemon = f"{kind}.{request.id}"
@@ -148,6 +156,9 @@ async def delete(ceph: Ceph, guests: OperationContext, handle: TaskHandle, reque
             raise NotFound(f"Ceph has no {daemon}", remedy=f"see 'kvorum ceph {kind} list'")
         if not is_local and row["state"] != "stopped":
             raise Refused(f"{daemon} runs on {row.get('host', 'another host')}", remedy="destroy it there")
+        if not is_local:
+            # Ceph forgets the host of a manager or metadata server that has stopped.
+            await require_offline(ceph, daemon, row.get("host", request.id))
         if kind != "mds" and len(rows) == 1 and (kind == "mon" or not request.force):
             raise Refused(f"{daemon} is the last one of its kind", remedy="create another one first")
         if not request.force and (refusal := await reports.refusal(ceph, "destroy", daemon)):

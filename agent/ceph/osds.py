@@ -176,6 +176,7 @@ async def delete(ceph: Ceph, handle: TaskHandle, request: pb.DeleteCephOsdReques
         osd, owner, volumes = await _find(ceph, request.osd)
         if owner != ceph.node and (osd["up"] or request.cleanup):
             raise Refused(f"{daemon} is on {owner}", remedy="destroy it there")
+        await daemons.require_offline(ceph, daemon, owner)
         if not request.force and (refusal := await reports.refusal(ceph, "destroy", daemon)):
             remedy = f"run 'kvorum ceph osd out {request.osd}' and wait, use 'kvorum ceph osd replace', or add --force"
             raise Refused(f"cannot destroy {daemon}: {refusal.rstrip('.')}", remedy=remedy)
