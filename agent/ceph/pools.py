@@ -52,6 +52,9 @@ async def create(ceph: Ceph, guests: OperationContext, handle: TaskHandle, reque
         if options["application"] != "rbd":
             raise InvalidInput("only an rbd pool can be a storage", field="application", remedy="add no storage")
     await _create(ceph, handle, request.name, int(settings.pop("pg_num", PG_NUM)))
+    # Ceph accepts a size of 1 as the default for new pools, but refuses to set it.
+    if size == 1 and (await ceph.ask("osd pool get", pool=request.name, var="size"))["size"] == 1:
+        del settings["size"]
     await _apply(ceph, guests, handle, request, settings)
 
 

@@ -55,7 +55,8 @@ def check_copies(size: int, min_size: int, *, allows_one: bool) -> None:
         raise InvalidInput(
             "with min_size 1, one disk failure can lose confirmed writes",
             field="min_size",
-            remedy="use at least 2, or accept that with --allow-min-size-one",
+            remedy="use at least 2, or accept that with --allow-min-size-one (for pools, also with "
+            "mon_allow_pool_size_one = true in ceph.conf)",
         )
 
 

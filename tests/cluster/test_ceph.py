@@ -163,6 +163,18 @@ def test_pools_flags_and_file_systems(lab):
     assert result(n1, "ceph fs list") == result(n1, "ceph mds list") == []
 
 
+def test_a_pool_has_one_copy_if_that_is_the_default(lab):
+    n1 = lab.node("n1")
+    assert "mon_allow_pool_size_one" in refusal(n1, "ceph pool create one size=1")
+    # As after `ceph init --size 1`.
+    default = ["ceph", "tell", "mon.*", "config", "set", "osd_pool_default_size"]
+    n1.run([*default, "1"])
+    kvorum(n1, "ceph pool create one size=1 pg_num=1 --allow-min-size-one")
+    n1.run([*default, "3"])
+    assert ceph(n1, "osd pool get one size")["size"] == 1
+    kvorum(n1, "ceph pool destroy one")
+
+
 def test_ceph_is_asked_before_anything_stops(lab):
     n1, _, n3 = lab.nodes
     recover(n1)
@@ -176,6 +188,8 @@ def test_ceph_is_asked_before_anything_stops(lab):
     kvorum(n1, "ceph stop --node n3")
     for service in (f"osd.{osd_of(n1)}", "mon"):
         assert "cannot stop" in refusal(n1, f"ceph stop {service}")
+    for daemon in (f"osd destroy {osd_of(n3)}", "mon destroy n3", "mgr destroy n3"):
+        assert "add --node n3" in refusal(n1, f"ceph {daemon} --force")
     assert "would block Ceph" in refusal(n1, "api create /nodes/n1/status command=reboot")
     assert result(n1, "ha simulate --kill n1")["storage_notes"][0].startswith("Ceph blocks guests")
     kvorum(n1, "ceph start --node n3")
