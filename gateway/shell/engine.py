@@ -121,10 +121,10 @@ def _run_verb(session: Session, command: str, verb: Verb | Native, rest: Sequenc
         return FAILURE
     if program in this_node.DIRECTORIES and "vmid" in given and command.split()[1] not in ("create", "restore"):
         this_node.require_here(session, program, given["vmid"])
-    if command in ("pct exec", "pct enter"):
-        this_node.attach(
-            session, given["vmid"], given.get("command", ()), keeps_environment=given.get("keep-env", True)
-        )
+    if command in ("pct exec", "pct enter") and this_node.can_attach(session, given["vmid"]):
+        this_node.attach(given["vmid"], given.get("command", ()), keeps_environment=given.get("keep-env", True))
+    if command in ("pct push", "pct pull"):
+        given["attach"] = this_node.can_attach(session, given["vmid"])
     if isinstance(verb, Native):
         try:
             run_native(native_arguments(verb, given))

@@ -47,18 +47,19 @@ def require_here(session: Session, program: str, vmid: int) -> None:
         raise absent
 
 
-def attach(session: Session, vmid: int, command: Sequence[str], *, keeps_environment: bool) -> None:
-    """Replace this process by lxc-attach, if it runs as root on the node of a running container. Otherwise return.
-
-    The command then has this terminal and environment, and depends on no daemon.
-    """
+def can_attach(session: Session, vmid: int) -> bool:
+    """Return whether this process runs as root on the node of a running container, and so can use lxc-attach."""
     if os.geteuid() or session.endpoint().target != f"unix:{AGENT_SOCKET}":
-        return
+        return False
     guest = session.client.guests.get(vmid)
-    if guest.state == GUEST_STATE_RUNNING and guest.node == _node_of(session):
-        if sys.stdin is None:
-            # lxc-attach fails if the caller has closed it.
-            os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
-            os.set_inheritable(0, True)
-        environment = "--keep-env" if keeps_environment else "--clear-env"
-        os.execvp("lxc-attach", ["lxc-attach", "--name", str(vmid), environment, "--", *command])  # noqa: S606
+    return guest.state == GUEST_STATE_RUNNING and guest.node == _node_of(session)
+
+
+def attach(vmid: int, command: Sequence[str], *, keeps_environment: bool) -> None:
+    """Replace this process by lxc-attach. The command has this terminal and environment, and depends on no daemon."""
+    if sys.stdin is None:
+        # lxc-attach fails if the caller has closed it.
+        os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+        os.set_inheritable(0, True)
+    environment = "--keep-env" if keeps_environment else "--clear-env"
+    os.execvp("lxc-attach", ["lxc-attach", "--name", str(vmid), environment, "--", *command])  # noqa: S606

@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import subprocess
 
 import pytest
 
@@ -62,6 +63,30 @@ def test_push_keeps_the_setuid_bit_and_special_files(lab, client):
     push("/pipe")
     push("/tool", "--perms", "4755")
     assert inside(client, "stat -c %a /tool; stat -c %F /pipe; cat /read").split() == ["4755", "fifo", "new"]
+
+
+def test_pct_push_and_pull_survive_an_agent_restart(lab, client):
+    node = lab.node("n1")
+    pct = ["kvorum", "api", "pve", "--", "pct"]
+    inside(client, "mkfifo /slow")
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with (
+        node.popen([*pct, "push", "100", "/dev/stdin", "/pushed"], **pipes) as push,
+        node.popen([*pct, "pull", "100", "/slow", "/run/pulled"], **pipes) as pull,
+    ):
+        try:
+            copies = "ps -o comm,args | grep -cE '^(dd .*65536|cat .*/slow)'"
+            until(lambda: inside(client, copies) == "2", "both copies")
+            node.restart("agent")
+            push.communicate(b"late", timeout=60)
+            fill = ["lxc-attach", "--name", "100", "--", "timeout", "30", "sh", "-c", "cat /pushed >/slow"]
+            node.run(fill)
+            assert (push.returncode, pull.wait(60)) == (0, 0)
+        finally:
+            push.kill()
+            pull.kill()
+    assert node.path("/run/pulled").read_text() == "late"
+    until(lambda: node.run(["kvorum", "ct", "exec", "100", "true"], is_checked=False).returncode == 0, "the agent")
 
 
 def test_pull_onto_a_full_file_system_keeps_the_destination(lab, client):

@@ -14,8 +14,11 @@ import shutil
 import stat
 import sys
 import tempfile
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
+from subprocess import PIPE, Popen
 from typing import IO
 
 import rich_click as click
@@ -44,21 +47,43 @@ def _run(
     return exit_code
 
 
-def _check(
-    session: Session, vmid: int, *command: str, stdin: Iterable[bytes] = (), stdout: IO[bytes] | None = None
-) -> None:
-    errors = io.BytesIO()
-    if _run(session, vmid, command, stdin, stdout or errors, errors):
-        raise CommandFailed(f"container {vmid}: {errors.getvalue()[:500].decode(errors='replace').strip()}")
+def _run_attached(
+    vmid: int, command: Sequence[str], stdin: Iterable[bytes], stdout: IO[bytes], stderr: IO[bytes]
+) -> int:
+    """Run a command without the agent. It gets only pipes, because lxc-attach hands its files to the container."""
+    attach = ["lxc-attach", "--name", str(vmid), "--clear-env", "--", *command]
+    with Popen(attach, stdin=PIPE, stdout=PIPE, stderr=PIPE) as process:
+        assert process.stdin and process.stdout and process.stderr
+        with suppress(BrokenPipeError), process.stdin:
+            process.stdin.writelines(stdin)
+        shutil.copyfileobj(process.stdout, stdout)
+        stderr.write(process.stderr.read(CHUNK_BYTES))
+    return process.returncode
 
 
-def _ask(session: Session, vmid: int, *command: str) -> str:
-    """Return what a command prints about a file, or nothing if there is no such file."""
-    output = io.BytesIO()
-    errors = io.BytesIO()
-    if _run(session, vmid, command, (), output, errors) > 1:
-        raise CommandFailed(f"container {vmid}: {errors.getvalue()[:500].decode(errors='replace').strip()}")
-    return output.getvalue().decode(errors="replace").removesuffix("\n")
+class _Container:
+    """Runs the commands of a copy in a container."""
+
+    def __init__(self, session: Session, vmid: int, *, attaches: bool) -> None:
+        self._vmid = vmid
+        self._run = partial(_run_attached, vmid) if attaches else partial(_run, session, vmid)
+
+    def check(
+        self, *command: str, stdin: Iterable[bytes] = (), stdout: IO[bytes] | None = None, ok: Collection[int] = (0,)
+    ) -> None:
+        errors = io.BytesIO()
+        if self._run(command, stdin, stdout or errors, errors) not in ok:
+            raise CommandFailed(f"container {self._vmid}: {errors.getvalue()[:500].decode(errors='replace').strip()}")
+
+    def ask(self, *command: str) -> str:
+        """Return what a command prints about a file, or nothing if there is no such file."""
+        output = io.BytesIO()
+        self.check(*command, stdout=output, ok=(0, 1))
+        return output.getvalue().decode(errors="replace").removesuffix("\n")
+
+
+# `pct` passes this for root on the container's node.
+_attach_option = click.option("--attach", is_flag=True, hidden=True)
 
 
 @click.command("exec")
@@ -86,6 +111,7 @@ def execute(session: Session, vmid: int, command: tuple[str, ...]) -> None:
 @click.option("--user", default="", help="Owner in the container. Default: that of the existing file, or else root.")
 @click.option("--group", default="", help="Group in the container. Default: that of the existing file, or else root.")
 @click.option("--umask", default="022", show_default=True, help="The permissions that a new file lacks.")
+@_attach_option
 @click.pass_obj
 def push(
     session: Session,
@@ -96,6 +122,7 @@ def push(
     user: str,
     group: str,
     umask: str = "022",
+    attach: bool = False,
 ) -> None:
     """Copy a local file into a running container. DESTINATION is replaced only when the copy is complete.
 
@@ -105,31 +132,32 @@ def push(
     Example:
       kvorum ct push 101 nginx.conf /etc/nginx/nginx.conf
     """
+    container = _Container(session, vmid, attaches=attach)
     new_perms = f"{0o666 & ~_octal(umask, '--umask'):o}"
-    destination = _ask(session, vmid, "readlink", "-f", "--", destination) or destination
-    found = _ask(session, vmid, "stat", "-c", "%a %u %g %f", "--", destination)
+    destination = container.ask("readlink", "-f", "--", destination) or destination
+    found = container.ask("stat", "-c", "%a %u %g %f", "--", destination)
     old_perms, old_user, old_group, mode = found.split() or (new_perms, "0", "0", f"{stat.S_IFREG:x}")
     owner = f"{user or old_user}:{group or old_group}"
 
     def write(path: str, *, sets_attributes: bool = True) -> None:
-        _check(session, vmid, "dd", f"of={path}", "bs=65536", stdin=_chunks(source))
+        container.check("dd", f"of={path}", "bs=65536", stdin=_chunks(source))
         if sets_attributes:
-            _check(session, vmid, "chown", "--", owner, path)
+            container.check("chown", "--", owner, path)
             # Last, because writing and chown both clear the setuid and setgid bits.
-            _check(session, vmid, "chmod", "--", perms or old_perms, path)
+            container.check("chmod", "--", perms or old_perms, path)
 
     if not stat.S_ISREG(int(mode, 16)):
         # A rename would put a regular file in the place of a device or FIFO.
         write(destination, sets_attributes=bool(perms or user or group))
         return
-    partial = f"{destination}.{secrets.token_hex(4)}.part"
+    temporary = f"{destination}.{secrets.token_hex(4)}.part"
     try:
-        _check(session, vmid, "dd", "if=/dev/null", f"of={partial}")
-        _check(session, vmid, "chmod", "--", "600", partial)
-        write(partial)
-        _check(session, vmid, "mv", "-T", "--", partial, destination)
+        container.check("dd", "if=/dev/null", f"of={temporary}")
+        container.check("chmod", "--", "600", temporary)
+        write(temporary)
+        container.check("mv", "-T", "--", temporary, destination)
     except (CommandFailed, KeyboardInterrupt):
-        _check(session, vmid, "rm", "-f", "--", partial)
+        container.check("rm", "-f", "--", temporary)
         raise
 
 
@@ -140,8 +168,11 @@ def push(
 @click.option("--perms", default="", help="File mode, in octal.")
 @click.option("--user", default="", help="Owner on this machine, as a name or an ID.")
 @click.option("--group", default="", help="Group on this machine, as a name or an ID.")
+@_attach_option
 @click.pass_obj
-def pull(session: Session, vmid: int, source: str, destination: Path, perms: str, user: str, group: str) -> None:
+def pull(
+    session: Session, vmid: int, source: str, destination: Path, perms: str, user: str, group: str, attach: bool = False
+) -> None:
     """Copy a file out of a running container. DESTINATION is written only when the whole file has arrived.
 
     \b
@@ -152,10 +183,10 @@ def pull(session: Session, vmid: int, source: str, destination: Path, perms: str
     uid = _local_id(user, "--user", lambda name: pwd.getpwnam(name).pw_uid)
     gid = _local_id(group, "--group", lambda name: grp.getgrnam(name).gr_gid)
     try:
-        with tempfile.TemporaryFile(dir=destination.parent) as partial:
-            _check(session, vmid, "cat", "--", source, stdout=partial)
-            size_bytes = partial.tell()
-            partial.seek(0)
+        with tempfile.TemporaryFile(dir=destination.parent) as temporary:
+            _Container(session, vmid, attaches=attach).check("cat", "--", source, stdout=temporary)
+            size_bytes = temporary.tell()
+            temporary.seek(0)
             descriptor = os.open(destination, os.O_WRONLY | os.O_CREAT, 0o666 if mode is None else 0o600)
             with os.fdopen(descriptor, "wb") as file:
                 if user or group:
@@ -163,7 +194,7 @@ def pull(session: Session, vmid: int, source: str, destination: Path, perms: str
                 if mode is not None:
                     os.fchmod(descriptor, mode)
                 _resize(descriptor, size_bytes)
-                shutil.copyfileobj(partial, file)
+                shutil.copyfileobj(temporary, file)
     except OSError as error:
         raise click.ClickException(f"cannot write {destination}: {error.strerror}") from error
 
