@@ -85,6 +85,12 @@ def networks(fabric: Settings) -> dict[str, IPv4Network | IPv6Network]:
     return {key: ip_interface(fabric[f"{key}_prefix"]).network for key in _ADDRESSES if f"{key}_prefix" in fabric}
 
 
+def routed_networks(settings: Settings) -> list[IPv4Network | IPv6Network]:
+    """Return a fabric's prefixes, or the networks of a node's links."""
+    links = [link[key] for link in interfaces(settings) for key in _ADDRESSES if key in link]
+    return [*networks(settings).values(), *(ip_interface(one).network for one in links)]
+
+
 def _checked_value(key: str, value: str, *, needs_prefix: bool) -> str:
     if key in _RANGES:
         return str(parse_int(value, field=key, minimum=_RANGES[key][0], maximum=_RANGES[key][1]))
@@ -99,7 +105,10 @@ def _checked_value(key: str, value: str, *, needs_prefix: bool) -> str:
             return value
         if "%" in value or (needs_prefix and not re.search(r"/[0-9]+$", value)):
             raise ValueError(f"{value[:80]!r} is not an address{' with a prefix length' * needs_prefix}")
-        return str((_WITH_PREFIX if needs_prefix else _ADDRESSES)[family](value))
+        address = (_WITH_PREFIX if needs_prefix else _ADDRESSES)[family](value)
+        if address.is_multicast or address.is_loopback:
+            raise ValueError(f"{address} is a multicast or loopback address")
+        return str(address)
     except ValueError as error:
         raise InvalidInput(f"invalid {key}: {error}", field=key) from None
 

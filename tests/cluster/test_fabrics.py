@@ -110,7 +110,7 @@ def test_what_would_harm_the_node_is_refused(cluster):
     api.node("own").post(node_id="n1", ip="10.15.0.1")
     for link in (f"name=ton2,ip={n2.address}/31", f"name=vmbr0,ip={n1.address}/24"):
         api.node("own")("n1").put(interfaces=[link])
-        with pytest.raises(KvorumError, match="the cluster uses"):
+        with pytest.raises(KvorumError, match="contains an address of node"):
             apply(client)
     api.node("own")("n1").delete()
     api.fabric("own").delete()

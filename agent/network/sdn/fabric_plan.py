@@ -48,8 +48,7 @@ def members(objects: Objects, node: str) -> list[Member]:
 
 def clash(member: Member, others: Collection[str]) -> str:
     """Describe why a fabric would take traffic from the `others` addresses, or return an empty string."""
-    of_links = [ip_interface(link[key]).network for link in member.interfaces for key in _FAMILIES if key in link]
-    for network in (*fabrics.networks(member.fabric).values(), *of_links):
+    for network in (*fabrics.routed_networks(member.fabric), *fabrics.routed_networks(member.settings)):
         for other in sorted(others):
             if network.overlaps(ip_interface(other).network):
                 return f"{network} overlaps {other}, which the node or the cluster uses; choose another network"

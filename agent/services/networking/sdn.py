@@ -170,7 +170,7 @@ class SdnService(NodeRpcService, sdn_pb2_grpc.SdnServiceServicer):
         members = (await self._context.store.status()).members
         # A change restarts FRR on all nodes at once, which would break the quorum.
         for (name, settings), member in itertools.product(pending.fabrics.items(), members):
-            for prefix in fabrics.networks(settings).values():
+            for prefix in fabrics.routed_networks(settings):
                 if any(ip_address(one) in prefix for one in (member.address, *(link.address for link in member.links))):
                     raise Refused(
                         f"{name}: {prefix} contains an address of node {member.name}", remedy="use another prefix"

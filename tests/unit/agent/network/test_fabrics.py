@@ -40,6 +40,7 @@ ospf_node: core_n1
         ("two", {"protocol": "ospf", "ip_prefix": "10.1.0.0/24"}, True, "needs area"),
         ("two", {"protocol": "openfabric", "ip_prefix": "10.15.0.0/16"}, True, "overlap"),
         ("two", {"protocol": "openfabric", "ip_prefix": "10.1.0.0"}, True, "prefix length"),
+        ("two", {"protocol": "openfabric", "ip_prefix": "224.1.0.0/24"}, True, "multicast or loopback"),
         ("core", {"ip6_prefix": "fd00::/64"}, False, "does not support"),
         ("core", {"protocol": "openfabric"}, False, "cannot change"),
         ("core", {"area": "0\nrouter bgp 1"}, False, "invalid area"),
