@@ -12,6 +12,7 @@ from agent.storage.drivers.directory import DirectoryStorage
 from agent.storage.naming import Content, VolumeName
 from kvorum.config.sections import Section
 from kvorum.errors import InvalidInput
+from kvorum.node import MOUNT
 
 STORAGE = "vzdump-dumpdir"
 
@@ -39,11 +40,13 @@ def split_dumpdir(options: Mapping[str, str]) -> tuple[str, dict[str, str]]:
 
 
 async def with_dumpdir(host: OperationContext, directory: str) -> OperationContext:
-    """Return a context that has the directory as the storage `STORAGE`. Raises InvalidInput if it does not exist."""
+    """Return a context that has the directory as the storage `STORAGE`. Raises InvalidInput if it is unusable."""
     if not await asyncio.to_thread(Path(directory).is_dir):
         raise InvalidInput(
             f"dumpdir '{directory}' does not exist on {host.node()}", field="dumpdir", remedy="create it"
         )
+    if (await asyncio.to_thread(Path(directory).resolve)).is_relative_to(MOUNT):
+        raise InvalidInput(f"{MOUNT} holds only configuration files", field="dumpdir", remedy="use another directory")
     section = Section.of("dir", STORAGE, {"path": directory, "content": "backup", "mkdir": "0"})
     options = parse_options(section)
 

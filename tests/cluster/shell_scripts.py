@@ -158,6 +158,7 @@ vzdump 300 --dumpdir "$PWD/dumps"
 vzdump 300 --dumpdir "$PWD/dumps" --compress zstd --prune-backups keep-last=1
 is "$(ls dumps | sed 's/-20[0-9_-]*//' | xargs)" "vzdump-qemu-300.log vzdump-qemu-300.vma.zst"
 fails 255 vzdump 300 --dumpdir /nonexistent
+fails 255 vzdump 300 --dumpdir /etc/kvorum
 vzdump 300 --stdout >vzdump-qemu-300.vma
 qmrestore "$PWD/vzdump-qemu-300.vma" 303
 qm destroy 303
