@@ -71,6 +71,7 @@ _NIC_NAME = re.compile(r"(?!(lo|all|default)$|(eth|vmbr|bond)\d+$)[a-zA-Z]\w{1,1
 # The patterns that can match udev's `enxa0369f0ab382`. Those with brackets are not checked.
 _MAC_PATTERN = re.compile(r"[a-z]{2}x[0-9a-f]{12}|[a-z0-9]*[*?][a-z0-9*?]*|[^\[]*\[.*")
 _DISK_NAME = re.compile(r"(?!(sd|vd|xvd)[a-z]+\d+$|(nvme\d+n|mmcblk)\d+p\d+$)[\w!-]+", re.ASCII)
+_BROADCAST = ipaddress.IPv4Address("255.255.255.255")
 _DOMAIN = re.compile(r"[a-zA-Z0-9-]{1,63}(\.[a-zA-Z0-9-]{1,63})*")
 
 
@@ -142,7 +143,7 @@ class _Values:
         value = self.values.get(key, default)
         if value is None:
             raise InvalidInput(f"{key} is missing", field=key)
-        if kind is float and type(value) is int:
+        if kind is float and type(value) is int and abs(value) < 2**63:
             value = float(value)
         if not isinstance(value, kind):
             names = {str: "text in quotes", list: "a list in brackets", float: "a number", bool: "true or false"}
@@ -330,7 +331,11 @@ def parse_gateway(text: str, cidr: Interface) -> Address | None:
 
 
 def parse_name_servers(text: str) -> tuple[Address, ...]:
-    return tuple(map(ipaddress.ip_address, text.replace(",", " ").split()))
+    servers = tuple(map(ipaddress.ip_address, text.replace(",", " ").split()))
+    for server in servers:
+        if server.is_unspecified or server.is_multicast or server == _BROADCAST:
+            raise InvalidInput(f"{server} is not a name server's address")
+    return servers
 
 
 def parse_vlan(text: str) -> int:
@@ -343,7 +348,8 @@ def parse_vlan(text: str) -> int:
 def _is_host(address: Address, cidr: Interface) -> bool:
     lan = cidr.network
     is_edge = lan.version == 4 and lan.num_addresses > 2 and address in (lan.network_address, lan.broadcast_address)
-    return not (is_edge or address.is_multicast or address.is_loopback or address.is_unspecified)
+    is_special = address.is_multicast or address.is_loopback or address.is_unspecified or address == _BROADCAST
+    return not (is_edge or is_special)
 
 
 def _network(values: _Values) -> Addresses | None:
