@@ -209,8 +209,16 @@ class Trash:
         async with self._claimed(id_):
             for volume in volumes:
                 await self.records.change(id_, partial(_purging, volume))
-                await self._storages.free(volume.stored_as)
+                await self._free(volume)
                 await self.records.change(id_, partial(_without, volume))
+
+    async def _free(self, volume: TrashedVolume) -> None:
+        try:
+            self._storages.options(volume.storage)
+        except NotFound:
+            report(f"{volume.stored_as} is not deleted, because its storage is no longer configured")
+        else:
+            await self._storages.free(volume.stored_as)
 
     @asynccontextmanager
     async def _claimed(self, id_: str) -> AsyncIterator[None]:

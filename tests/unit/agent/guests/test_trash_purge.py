@@ -93,3 +93,12 @@ async def test_nothing_expires_by_a_clock_that_is_in_doubt(tmp_path, monkeypatch
     node.free_bytes = 0
     await node.sweep("local", 366)
     assert not node.files()
+
+
+async def test_an_entry_of_a_removed_storage_can_be_purged(tmp_path):
+    node = Node(tmp_path)
+    await node.run(remove_volume, await node.disk(b"x", storage="nas"))
+    entry = await node.trash.records.get(await node.entry())
+    del node.storages.entries["nas"]
+    await node.trash.purge(entry.id, entry.volumes)
+    assert await node.trash.records.all() == [] and len(node.files()) == 1
