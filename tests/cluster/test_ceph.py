@@ -84,6 +84,8 @@ def test_an_interrupted_setup_is_finished_by_repeating_it(lab):
         n2.wait_ready(["agent"])
         eventually(lambda: not client.ceph.plan(pb.CephSetup(disks=INIT.split()[2:])).problems, "an empty disk")
     print(kvorum(n1, f"{INIT} --yes").stderr)
+    # Ceph takes the machine's own disk for that of the OSDs' files, and would query it.
+    n1.run(["ceph", "config", "set", "mgr", "mgr/devicehealth/enable_monitoring", "false"])
     assert sorted((one["host"], one["status"]) for one in result(n1, "ceph osd list")) == [
         (f"n{n}", "up") for n in (1, 2, 3)
     ]
