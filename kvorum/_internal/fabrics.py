@@ -105,10 +105,11 @@ def _checked_value(key: str, value: str, *, needs_prefix: bool) -> str:
             return value
         if "%" in value or (needs_prefix and not re.search(r"/[0-9]+$", value)):
             raise ValueError(f"{value[:80]!r} is not an address{' with a prefix length' * needs_prefix}")
-        address = (_WITH_PREFIX if needs_prefix else _ADDRESSES)[family](value)
+        text = str((_WITH_PREFIX if needs_prefix else _ADDRESSES)[family](value))
+        address = ip_interface(text).ip
         if address.is_multicast or address.is_loopback:
             raise ValueError(f"{address} is a multicast or loopback address")
-        return str(address)
+        return text
     except ValueError as error:
         raise InvalidInput(f"invalid {key}: {error}", field=key) from None
 
