@@ -75,6 +75,7 @@ class FileStorage(FileContent, Annotations):
         super().__init__(section, options, environment)
         self._root = Path(section.get("path") or f"/mnt/pve/{options.id}")
         self._makes_root = section.get_bool("create-base-path", default=section.get_bool("mkdir", default=True))
+        self._makes_subdirectories = section.get_bool("create-subdirs", default=section.get_bool("mkdir", default=True))
         # The storage is usable only while this path is a mount point.
         self._mount_point: Path | None = None
         if section.get("is_mountpoint", "").startswith("/"):
@@ -282,7 +283,16 @@ class FileStorage(FileContent, Annotations):
         """Return the volume name for a path under `images`."""
         return relative
 
+    def _make_subdirectories(self) -> None:
+        """Create the directories that scripts write into. An upload reports why one cannot be created."""
+        for content in FILE_CONTENT:
+            if content in self.options.content:
+                with contextlib.suppress(OSError):
+                    self.directory(content).mkdir(parents=True, exist_ok=True)
+
     def _status(self) -> Status:
+        if self._makes_subdirectories:
+            self._make_subdirectories()
         found = os.statvfs(self._root)
         is_local = self.options.is_shared and mounts.containing(self._root.resolve()).target == Path("/")
         return Status(

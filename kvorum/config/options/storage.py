@@ -161,9 +161,9 @@ _PREALLOCATION = Option("preallocation", "string", "How much of a new image is a
 _FILES = (
     _FORMAT, _PREALLOCATION, _MMP, _CHAINS,
     _flag("create-base-path", "Create the path", "Create the directory if it is missing.", "1"),
-    _flag("mkdir", "mkdir", "Older name of create-base-path, which overrides it.", "1"),
-    Option("create-subdirs", "boolean", "With either value, a content directory is created when it is first needed.",
-           default="1", advanced=True),
+    _flag("mkdir", "mkdir", "Older option that create-base-path and create-subdirs override.", "1"),
+    Option("create-subdirs", "boolean", "Create the directories of ISO images, templates, imports and snippets in "
+           "advance. With 0, each is created when it is first needed.", default="1", advanced=True),
     Option("content-dirs", "string", "Other names for the content directories.", support=IGNORED,
            reason="rename the directories"),
 )
