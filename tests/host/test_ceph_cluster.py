@@ -1,6 +1,7 @@
 """The manual's way from the empty disks of three hosts to an HA VM on Ceph, and what that VM then survives."""
 
 import itertools
+import json
 import time
 
 import pytest
@@ -49,6 +50,13 @@ def owner(hosts, asked):
     return next(host for host in hosts if host.name == name)
 
 
+def crash_reports(hosts):
+    """Return the daemon of each crash report, by the report's ID."""
+    find = "find /var/lib/ceph/crash -name meta"
+    reports = [json.loads(host.run(f"cat {path}")) for host in hosts for path in host.run(find).split()]
+    return {one["crash_id"]: one["entity_name"] for one in reports}
+
+
 def test_power_loss(hosts):
     n1, n2, _ = hosts
     with ceph.diagnosed(hosts):
@@ -86,6 +94,8 @@ def test_rolling_reboot(hosts):
             host.run(INSTALL_WATCH, WATCH)
             wait_for(lambda host=host: host.attempt("cat /var/log/stamps").stdout, f"a write seen by {host.name}")
         ceph.recover(n1)
+        # An OSD aborts when its disk fails, as in the test before this one.
+        crashes = {id_: daemon for id_, daemon in crash_reports(hosts).items() if daemon.startswith("osd.")}
         boots = [host.console().count("Restarting system") for host in hosts]
         n1.api.cluster.update.post(reboot="always")
         seen = []
@@ -109,4 +119,4 @@ def test_rolling_reboot(hosts):
         assert len({boot for _, boot, _ in lines}) == 1 and pause_s < PAUSE_MAX_S
         assert n1.run("grep -l 'osd set-group' /var/log/ceph/ceph.audit.log")
         ceph.summary_until(n1, lambda one: "OSD_FLAGS" not in str(one["warnings"]), "the end of noout")
-        assert [host.run("find /var/lib/ceph/crash -name meta") for host in hosts] == [""] * len(hosts)
+        assert crash_reports(hosts) == crashes
