@@ -12,13 +12,13 @@ import re
 import secrets
 import shutil
 import stat
+import subprocess
 import sys
 import tempfile
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from subprocess import PIPE, Popen
 from typing import IO
 
 import rich_click as click
@@ -52,7 +52,7 @@ def _run_attached(
 ) -> int:
     """Run a command without the agent. It gets only pipes, because lxc-attach hands its files to the container."""
     attach = ["lxc-attach", "--name", str(vmid), "--clear-env", "--", *command]
-    with Popen(attach, stdin=PIPE, stdout=PIPE, stderr=PIPE) as process:
+    with subprocess.Popen(attach, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
         assert process.stdin and process.stdout and process.stderr
         with suppress(BrokenPipeError), process.stdin:
             process.stdin.writelines(stdin)
