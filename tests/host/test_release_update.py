@@ -102,5 +102,5 @@ def test_guests_run_on_and_their_data_opens(hosts):
         n1.finish(n1.node.qemu(DELETED).status.start.post())
         assert guests.boot_id(n1, DELETED)
         for vmid, backup in enumerate((archive, snapshot), RESTORED):
-            n1.finish(n1.node.qemu.post(vmid=vmid, archive=backup, start=1))
+            n1.finish(n1.node.qemu.post(vmid=vmid, archive=backup, unique=1, start=1))
             assert guests.boot_id(n1, vmid)
