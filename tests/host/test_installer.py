@@ -73,16 +73,20 @@ def holds(disk, text):
         return any(content.find(text.encode(), *span) >= 0 for span in spans)
 
 
+def complaints(host):
+    checks = json.loads(host.attempt("kvorum --timeout 120 doctor -o json").stdout)
+    return [check for check in checks if check["status"] != "ok"]
+
+
 def assert_is_healthy(host, *expected_warnings):
     host.wait_until_booted()
     assert host.run("systemctl --failed --no-legend") == ""
     assert host.run("systemctl is-active chrony; dpkg --audit; ls /var/lib | grep first-boot || true") == "active"
     assert host.attempt("grep -r unsafe-io /etc/dpkg").stdout == ""
     assert host.run("cat /sys/class/net/vmbr0/address") == host.mac("0")
-    checks = json.loads(host.attempt("kvorum --timeout 120 doctor -o json").stdout)
     # The LAN has no time server, and the machine has no IOMMU.
     expected = ("time", "iommu", *expected_warnings)
-    assert [check for check in checks if check["status"] != "ok" and check["name"] not in expected] == []
+    assert [check for check in complaints(host) if check["name"] not in expected] == []
 
 
 @pytest.fixture(scope="module")
@@ -185,6 +189,10 @@ def test_a_reinstalled_machine_joins(first, second):
         # The join retries until then.
         first.ignore_false_resets()
         host.ignore_false_resets()
+        host.wait_until_booted()
+        # n1's clock stood still while n2 was installed, and the LAN has no time server.
+        first.run(f"date --set @{host.run('date +%s')}")
+        wait_for(lambda: "clock-offset" not in {check["name"] for check in complaints(host)}, "the clocks to agree")
         # Two nodes cannot tolerate a failure.
         assert_is_healthy(host, "quorum")
         host.wait_for_text("https://10.0.2.15:8006/")
