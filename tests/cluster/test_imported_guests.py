@@ -81,28 +81,28 @@ def test_the_report_config_check_and_the_start_agree(lab, client, tmp_path):
 
 
 def test_the_report_names_what_the_node_lacks(lab, client, tmp_path):
-    shell(lab, "mkdir -p /var/lib/vz/images/150/subvol-150-disk-0.subvol; touch /var/lib/vz/boot.img")
-    root = "rootfs: local:150/subvol-150-disk-0.subvol\n"
+    shell(lab, "mkdir -p /var/lib/vz/images/250/subvol-250-disk-0.subvol; touch /var/lib/vz/boot.img")
+    root = "rootfs: local:250/subvol-250-disk-0.subvol\n"
     files = {
-        "qemu-server/140.conf": ("hostpci0: ffff:ff:1f\n", "PCI device ffff:ff:1f does not exist"),
-        "qemu-server/141.conf": ("scsi0: /dev/disk/by-id/absent\n", "'/dev/disk/by-id/absent' does not exist"),
-        "qemu-server/142.conf": ("net0: virtio,bridge=vmbr9\n", "bridge 'vmbr9' does not exist"),
-        "qemu-server/143.conf": ("ide2: local:iso/absent.iso,media=cdrom\n", "absent.iso' does not exist"),
-        "qemu-server/144.conf": ("hostpci0: mapping=gpu\n", "mapping 'pci/gpu' does not exist"),
-        "qemu-server/145.conf": ("args: -drive if=none,file=/var/lib/vz/boot.img\n", "cannot write it"),
-        "qemu-server/146.conf": ("args: -machine pc-q35-99.0\n", "does not support pc-q35-99.0"),
-        "qemu-server/147.conf": ("kvm: 0\nargs: -cpu host\n", "needs KVM"),
-        "qemu-server/148.conf": ("affinity: 8000-8001\n", "none of the CPUs"),
-        "lxc/150.conf": (root + "lxc.idmap: u 0 100000 65536\nlxc.idmap: g 0 7 1\n", "root:7:1 to /etc/subgid"),
-        "lxc/151.conf": (root + "lxc.include: /absent.conf\n", "'/absent.conf' does not exist"),
-        "lxc/152.conf": (root + "dev0: /dev/absent\n", "'/dev/absent' does not exist"),
+        "qemu-server/240.conf": ("hostpci0: ffff:ff:1f\n", "PCI device ffff:ff:1f does not exist"),
+        "qemu-server/241.conf": ("scsi0: /dev/disk/by-id/absent\n", "'/dev/disk/by-id/absent' does not exist"),
+        "qemu-server/242.conf": ("net0: virtio,bridge=vmbr9\n", "bridge 'vmbr9' does not exist"),
+        "qemu-server/243.conf": ("ide2: local:iso/absent.iso,media=cdrom\n", "absent.iso' does not exist"),
+        "qemu-server/244.conf": ("hostpci0: mapping=gpu\n", "mapping 'pci/gpu' does not exist"),
+        "qemu-server/245.conf": ("args: -drive if=none,file=/var/lib/vz/boot.img\n", "cannot write it"),
+        "qemu-server/246.conf": ("args: -machine pc-q35-99.0\n", "does not support pc-q35-99.0"),
+        "qemu-server/247.conf": ("kvm: 0\nargs: -cpu host\n", "needs KVM"),
+        "qemu-server/248.conf": ("affinity: 8000-8001\n", "none of the CPUs"),
+        "lxc/250.conf": (root + "lxc.idmap: u 0 100000 65536\nlxc.idmap: g 0 7 1\n", "root:7:1 to /etc/subgid"),
+        "lxc/251.conf": (root + "lxc.include: /absent.conf\n", "'/absent.conf' does not exist"),
+        "lxc/252.conf": (root + "dev0: /dev/absent\n", "'/dev/absent' does not exist"),
     }
-    fine = {"qemu-server/149.conf": "usb0: host=ffff:ffff\nusb1: spice\nnet0: virtio,bridge=vmbr0\n"}
+    fine = {"qemu-server/249.conf": "usb0: host=ffff:ffff\nusb1: spice\nnet0: virtio,bridge=vmbr0\n"}
     report = import_guests(client, tmp_path, {path: text for path, (text, _) in files.items()} | fine)
     for path, (_, cause) in files.items():
         assert [cause in error for error in report[path].errors] == [True], report[path]
-    assert not report["qemu-server/149.conf"].errors
-    ignored, absent = report["qemu-server/149.conf"].warnings
+    assert not report["qemu-server/249.conf"].errors
+    ignored, absent = report["qemu-server/249.conf"].warnings
     assert "usb1: ignored without a SPICE display" in ignored and "is not connected" in absent
 
 
