@@ -98,6 +98,17 @@ def test_a_mesh_routes_around_a_pulled_cable(cluster, fabric):
     remove_mesh(api, client, n1, n2, n3)
 
 
+def test_a_node_is_not_added_with_an_old_digest(cluster):
+    api, client, *_ = cluster
+    api.fabric.post(id="own", protocol="openfabric", ip_prefix="10.15.0.0/24")
+    digest = api.fabric("own").get()["digest"]
+    api.node("own").post(node_id="n1", ip="10.15.0.1", digest=digest)
+    with pytest.raises(ResourceException, match="has changed"):
+        api.node("own").post(node_id="n2", ip="10.15.0.2", digest=digest)
+    assert [row["node_id"] for row in api.node("own").get()] == ["n1"]
+    client.sdn.revert()
+
+
 def test_what_would_harm_the_node_is_refused(cluster):
     api, client, n1, n2, _ = cluster
     api.fabric.post(id="own", protocol="openfabric", ip_prefix=f"{n1.address}/24")

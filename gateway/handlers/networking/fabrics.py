@@ -68,6 +68,8 @@ async def _rows(kind: str, call: Call, *, has_views: bool = True) -> list[Row]:
 
 
 async def _list(kind: str, call: Call) -> Value:
+    if fabric := call.text("fabric_id"):
+        await call.require(Name.parse(fabric).acl_path, "SDN.Audit")
     return [*await _rows(kind, call)]
 
 
@@ -76,20 +78,19 @@ async def _all(call: Call) -> Value:
 
 
 async def _get(kind: str, call: Call) -> Value:
+    name = Name.parse(_name(kind, call))
+    await call.require(name.acl_path, "SDN.Audit", "SDN.Allocate")
+    if name.node:
+        await call.require(f"/nodes/{name.node}", "Sys.Audit", "Sys.Modify")
     for row in await _rows(kind, call, has_views=False):
         return row
-    raise NotFound(f"{_name(kind, call)} does not exist")
+    raise NotFound(f"{name} does not exist")
 
 
-async def _create(kind: str, call: Call) -> None:
-    settings = changes(call, _SETTINGS[kind])
-    await call.agent.ask(
-        pb.CreateSdnObjectRequest(lock_token=call.text("lock-token"), name=_name(kind, call), settings=settings)
-    )
-
-
-async def _update(kind: str, call: Call) -> None:
-    request = pb.UpdateSdnObjectRequest(
+async def _write(
+    request_type: type[pb.CreateSdnObjectRequest | pb.UpdateSdnObjectRequest], kind: str, call: Call
+) -> None:
+    request = request_type(
         lock_token=call.text("lock-token"),
         name=_name(kind, call),
         settings=changes(call, _SETTINGS[kind]),
@@ -118,12 +119,12 @@ async def _status(call: Call) -> Value:
 def _collection(kind: str, noun: str, path: str, parent: dict[str, Schema]) -> Iterator[Operation]:
     key, row = _KEYS[kind], _ROWS[kind]
     item = f"{path}/{{{[*key][-1]}}}"
-    given = _SETTINGS[kind] | key | LOCK
-    edit = {"delete": words("Settings to remove", optional=True), "digest": _text("Fail if the file has changed")}
+    given = _SETTINGS[kind] | key | LOCK | {"digest": _text("Fail if the file has changed")}
+    edit = {"delete": words("Settings to remove", optional=True)}
     yield operation(f"GET {path}", f"List {noun}s", partial(_list, kind), "ListSdnObjects", parent | VIEWS, result=many(row))
-    yield operation(f"POST {path}", f"Add a {noun}", partial(_create, kind), "CreateSdnObject", given)
+    yield operation(f"POST {path}", f"Add a {noun}", partial(_write, pb.CreateSdnObjectRequest, kind), "CreateSdnObject", given)
     yield operation(f"GET {item}", f"Get a {noun}", partial(_get, kind), "ListSdnObjects", key | _PENDING, result=row)
-    yield operation(f"PUT {item}", f"Change a {noun}", partial(_update, kind), "UpdateSdnObject", given | edit)
+    yield operation(f"PUT {item}", f"Change a {noun}", partial(_write, pb.UpdateSdnObjectRequest, kind), "UpdateSdnObject", given | edit)
     yield operation(f"DELETE {item}", f"Remove a {noun}", partial(_delete, kind), "DeleteSdnObject", key | LOCK)
 
 

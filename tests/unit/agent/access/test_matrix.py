@@ -36,6 +36,7 @@ from kvorum.v1 import (
     guest_pb2,
     node_pb2,
     overview_pb2,
+    sdn_pb2,
     status_pb2,
     task_pb2,
     volume_pb2,
@@ -361,6 +362,14 @@ def test_storage_user_sees_only_shared_and_own_volumes() -> None:
 
     assert seen("Datastore.AllocateSpace", "Datastore.Audit") == ["local:iso/x.iso", *own]
     assert seen("Datastore.AllocateSpace", "Datastore.Allocate") == names
+
+
+def test_a_fabric_shows_only_the_nodes_that_the_user_may_see():
+    names = ["fabric:mesh", "fabric:mesh/n1", "fabric:mesh/n2", "fabric:other", "fabric:other/n1"]
+    answer = sdn_pb2.ListSdnObjectsResponse(fabrics=[sdn_pb2.SdnObject(name=name) for name in names])
+    who = principal({"/sdn/fabrics/mesh": frozenset({"SDN.Audit"}), "/nodes/n1": frozenset({"Sys.Audit"})})
+    POLICY["/kvorum.v1.SdnService/ListSdnObjects"].prune(answer, who)
+    assert [one.name for one in answer.fabrics] == names[:2]
 
 
 def test_a_guests_password_is_not_shown() -> None:

@@ -32,11 +32,14 @@ def _parsed(name: str) -> Name | fabrics.Name:
 
 def _listing(*fields: str) -> Rule:
     def prune(response: Any, principal: Principal) -> None:
-        """Keep the zones, vnets and fabrics with SDN.Audit or SDN.Allocate, and their contents."""
+        """Keep what has SDN.Audit or SDN.Allocate; of a fabric's nodes, those with Sys.Audit or Sys.Modify."""
         may_see = principal.judge("SDN.Audit", "SDN.Allocate", is_any_enough=True)
+        may_see_node = principal.judge("Sys.Audit", "Sys.Modify", is_any_enough=True)
         for rows in (getattr(response, field) for field in fields):
             for position in reversed(range(len(rows))):
-                if not may_see(_parsed(rows[position].name).acl_path):
+                name = _parsed(rows[position].name)
+                node = name.node if isinstance(name, fabrics.Name) else ""
+                if not may_see(name.acl_path) or (node and not may_see_node(f"/nodes/{node}")):
                     del rows[position]
         if "objects" in fields and not may_see("/sdn"):
             response.ClearField("problems")
