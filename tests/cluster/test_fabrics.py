@@ -103,7 +103,7 @@ def test_a_node_is_not_added_with_an_old_digest(cluster):
     api.fabric.post(id="own", protocol="openfabric", ip_prefix="10.15.0.0/24")
     digest = api.fabric("own").get()["digest"]
     api.node("own").post(node_id="n1", ip="10.15.0.1", digest=digest)
-    with pytest.raises(ResourceException, match="has changed"):
+    with pytest.raises(ResourceException, match="checksum mismatch"):
         api.node("own").post(node_id="n2", ip="10.15.0.2", digest=digest)
     assert [row["node_id"] for row in api.node("own").get()] == ["n1"]
     client.sdn.revert()

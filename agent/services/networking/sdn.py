@@ -72,7 +72,9 @@ class SdnService(NodeRpcService, sdn_pb2_grpc.SdnServiceServicer):
         await self._check_nodes(request.settings.get("nodes", ""))
         if request.name.startswith(fabrics.PREFIX):
             await self._check_nodes(fabrics.Name.parse(request.name).node, "node_id")
-        await store.edit(self._store, request.name, dict(request.settings), is_new=True, version=request.expected_version)
+        await store.edit(
+            self._store, request.name, dict(request.settings), is_new=True, version=request.expected_version
+        )
         return pb.CreateSdnObjectResponse()
 
     async def UpdateSdnObject(self, request: pb.UpdateSdnObjectRequest, context: Any) -> Any:

@@ -121,10 +121,12 @@ def _collection(kind: str, noun: str, path: str, parent: dict[str, Schema]) -> I
     item = f"{path}/{{{[*key][-1]}}}"
     given = _SETTINGS[kind] | key | LOCK | {"digest": _text("Fail if the file has changed")}
     edit = {"delete": words("Settings to remove", optional=True)}
+    create = partial(_write, pb.CreateSdnObjectRequest, kind)
+    update = partial(_write, pb.UpdateSdnObjectRequest, kind)
     yield operation(f"GET {path}", f"List {noun}s", partial(_list, kind), "ListSdnObjects", parent | VIEWS, result=many(row))
-    yield operation(f"POST {path}", f"Add a {noun}", partial(_write, pb.CreateSdnObjectRequest, kind), "CreateSdnObject", given)
+    yield operation(f"POST {path}", f"Add a {noun}", create, "CreateSdnObject", given)
     yield operation(f"GET {item}", f"Get a {noun}", partial(_get, kind), "ListSdnObjects", key | _PENDING, result=row)
-    yield operation(f"PUT {item}", f"Change a {noun}", partial(_write, pb.UpdateSdnObjectRequest, kind), "UpdateSdnObject", given | edit)
+    yield operation(f"PUT {item}", f"Change a {noun}", update, "UpdateSdnObject", given | edit)
     yield operation(f"DELETE {item}", f"Remove a {noun}", partial(_delete, kind), "DeleteSdnObject", key | LOCK)
 
 

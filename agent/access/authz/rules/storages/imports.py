@@ -10,7 +10,9 @@ RULES = service(
     ListImages=users(AUTHENTICATED),
     UpdateImageIndex=users(NETWORK_ACCESS),
     FetchImage=users(perm(ask.storage, "Datastore.AllocateTemplate")),
-    PullOciImage=users(all_of(perm(ask.storage, "Datastore.AllocateTemplate"), perm(volumes.node, "Sys.AccessNetwork"))),
+    PullOciImage=users(
+        all_of(perm(ask.storage, "Datastore.AllocateTemplate"), perm(volumes.node, "Sys.AccessNetwork"))
+    ),
     GetAppliance=users(PerRequest(volumes.read, "Datastore.Audit or Datastore.AllocateSpace on /storage/{storage}")),
     # The files hold permissions, secrets and host paths.
     ImportPveConfig=ROOT,
