@@ -9,6 +9,7 @@ from pathlib import Path
 
 from agent.background import uninterrupted
 from agent.guests.context import OperationContext
+from agent.guests.identity import wait_for_own_second
 from agent.guests.inventory import GuestFile
 from agent.host.commands import run
 from agent.storage import Storages
@@ -196,6 +197,7 @@ class BackupRun:
         first_line = len(await self.context.log_of(self.handle.upid))
         log.start(kind, file.display_name, options["mode"])
         storages = await host.storages()
+        await wait_for_own_second(host.store, file.vmid)
         volid = await archives.new_volid(storages, options, f"{kind}-{file.vmid}")
         env = {"VMTYPE": kind, "HOSTNAME": file.display_name, "TARGET": _path(storages, volid) or volid}
         hook = partial(self._hook, arguments=(options["mode"], str(file.vmid)), env=env)

@@ -53,6 +53,13 @@ async def record_deletion(
         handle.log(f"its backups stay with {f'pool {record.pool}' if record.pool else 'the administrators'}")
 
 
+async def wait_for_own_second(store: GuestStore, vmid: Vmid) -> None:
+    """Wait out the second in which an earlier guest with this ID was deleted. What is dated in it counts as its data."""
+    left_s = former_guests.present_since(await load_former(store), vmid) + 1 - cluster_time.now()
+    # A record from a wrong clock may be far ahead.
+    await asyncio.sleep(min(left_s, 1.0))
+
+
 async def continue_from_backup(context: OperationContext, vmid: Vmid, archive: str) -> None:
     """Give a guest that was restored under its own ID the data that it had before its deletion."""
     if archive.startswith("/"):

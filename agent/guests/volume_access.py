@@ -5,16 +5,17 @@ from contextlib import suppress
 
 from agent.hypervisors.driver import RunState
 from agent.storage.driver import VolumeInfo
-from agent.storage.naming import GUEST_CONTENT, without_base
+from agent.storage.naming import GUEST_CONTENT, owner_of_name, without_base
 from agent.storage.trash_records import DeletedGuest
 from agent.storage.users import VolumeInUse
 from agent.tasks import TaskHandle
 from agent.tasks.queue import TASK_QUEUE_TIMEOUT_S
 from kvorum.errors import Refused
-from kvorum.ids import NodeName, Vmid, Volid
+from kvorum.ids import NodeName, Vmid, Volid, parse_volid
 
 from .context import OperationContext, Storages
 from .disk_config import is_owned
+from .identity import wait_for_own_second
 from .volume_references import uses_of_storage
 
 
@@ -45,6 +46,7 @@ async def remove_volume(context: OperationContext, handle: TaskHandle, volid: Vo
         await _remove(handle, storages, volid)
         return
     async with context.queue.queue_slot(volume.vmid, f"remove {volid}", timeout_s=TASK_QUEUE_TIMEOUT_S):
+        await wait_for_own_second(context.store, volume.vmid)
         await check_removable(context, storages, volid)
         await _remove(handle, storages, volid)
 
@@ -68,6 +70,8 @@ async def free_or_warn(
     to_trash: bool | DeletedGuest = False,
 ) -> bool:
     """Free a volume, or warn and return False if anything but guest `by` uses it."""
+    if to_trash is True and (owner := owner_of_name(parse_volid(volid)[1])):
+        await wait_for_own_second(context.store, owner)
     try:
         await (await context.storages()).free(volid, by=by, to_trash=to_trash)
     except VolumeInUse as error:

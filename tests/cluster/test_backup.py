@@ -3,10 +3,12 @@
 import io
 import shutil
 import tarfile
+import time
 
 import pytest
 
 import kvorum
+from agent.guests import former_guests
 from kvorum.errors import KvorumError, Locked, PermissionDenied, TaskFailed
 from kvorum.node import AGENT_SOCKET
 from kvorum.v1.guest_pb2 import GUEST_KIND_VM
@@ -49,6 +51,15 @@ def test_vm_round_trip(site, mode, compress):
     assert "scsi2" not in config and config["net0"] != before.config["net0"] and "vm-101-cloudinit" in config["ide2"]
     assert site.checksums(101, "scsi1") == site.checksums(100, "scsi1")
     assert site.client.store.get("firewall/101.fw").content == RULES and beat_after(site.client, 101, 0)
+
+
+def test_a_backup_in_the_second_of_an_earlier_guests_deletion_is_the_new_guests(site):
+    site.container()
+    time.sleep(1 - time.time() % 1)
+    earlier = former_guests.FormerGuest(vmid=100, generation=1, deleted_s=int(time.time()))
+    site.client.store.write(former_guests.PATH, former_guests.encode([earlier]), parents=True)
+    site.client.tasks.wait(site.client.backups.create({"vmid": "100", "storage": "local"}))
+    assert len(site.client.volumes.list("local", content="backup", vmid=100)) == 1
 
 
 @pytest.mark.parametrize(("mode", "compress"), CASES)

@@ -1,5 +1,6 @@
 """What a deleted guest leaves stays with its pool, and not with the next guest that has its ID."""
 
+import asyncio
 import random
 import time
 from types import SimpleNamespace
@@ -190,6 +191,17 @@ async def test_a_volume_in_the_trash_does_not_go_to_the_next_guest_unasked(tmp_p
     await create(node, "b")
     with pytest.raises(Refused, match=r"earlier guest 100 \(of-a, pool a\)"):
         await trash.default_vmid(node.host, entry)
+
+
+async def test_a_volume_that_the_next_guest_deletes_at_once_is_its_own(tmp_path):
+    node = Node(tmp_path)
+    await create(node, "a")
+    await asyncio.sleep(1 - time.time() % 1)
+    await node.run(delete_guest, 100)
+    await create(node, "b")
+    await node.run(remove_volume, await node.disk(b"secret"))
+    (entry,) = await node.trash.records.all()
+    assert identity.owner_of_entry(await identity.load_former(node.store), entry) is None
 
 
 async def test_a_guest_from_the_trash_returns_to_its_pool_with_its_backups(tmp_path):
