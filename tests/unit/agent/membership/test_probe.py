@@ -1,5 +1,6 @@
 """Full-size probes through the kernel, and what the link monitor makes of their results."""
 
+import asyncio
 from types import SimpleNamespace
 
 from agent.health.membership_checks import of_link
@@ -26,6 +27,9 @@ async def test_probe_tells_a_wrong_mtu_from_other_failures():
         rule = "type filter hook input priority 0; meta length > 8900 drop;"
         sh(f"ip netns exec peer nft 'table ip switch {{ chain in {{ {rule} }}; }}'")
         assert await probe("10.0.0.1", "10.0.0.2", 8005, timeout_s=0.5) is Failure.large_packets
+        # The agent exits, and its kernel resets the connection that the packet has not reached.
+        asyncio.get_running_loop().call_later(0.2, listener.close)
+        assert await probe("10.0.0.1", "10.0.0.2", 8005) is Failure.refused
 
 
 def view(**peers):
