@@ -258,11 +258,13 @@ def test_a_vm_with_firmware_state_and_cloud_init(lab, client):
 
 
 @pytest.mark.soak
-def test_a_container_reboot_applies_pending_changes(client):
+def test_a_container_reboot_applies_pending_changes(lab, client):
     settings = {**BUSYBOX, "rootfs": "local:0", "unprivileged": "1", "net0": "name=eth0,bridge=vmbr0"}
     client.tasks.wait(client.guests.create(190, GUEST_KIND_CONTAINER, settings, template=TEMPLATE, start=True))
     changed = client.guests.update(190, {"memory": "96", "dev0": "/dev/net/tun"})
-    assert [one.key for one in changed.pending] == ["dev0"]
+    # Lab nodes have no memory controller on a machine that keeps it in cgroup v1.
+    has_limits = "memory" in lab.node("n1").run(["cat", "/sys/fs/cgroup/cgroup.controllers"]).stdout
+    assert [one.key for one in changed.pending] == (["dev0"] if has_limits else ["dev0", "memory"])
     beat_after(client, 190, 0)
     client.tasks.wait(client.guests.reboot(190))
     assert (state(client, 190), list(client.guests.get(190).pending)) == ("running", [])
