@@ -73,6 +73,9 @@ async def readdress(core: MembershipContext, *, address: str, peers: Mapping[str
     peers = {name.lower(): str(parse_address(text, field="peers")) for name, text in peers.items()}
     async with core.changing:
         view = await core.membership.refresh()
+        # A mistyped name would leave that node's old address to be probed, and be reported as a network fault.
+        for name in peers if view.members else ():
+            require_member(view, name)
         await prove(core, 0, address, {one.name: peers.get(one.name.lower(), one.address) for one in view.members})
         request = replica_pb2.ReaddressReplicaRequest(address=address, peers=peers)
         await core.clusterfs.ask(core.clusterfs.replica.ReaddressReplica, request, timeout_s=MOVE_TIMEOUT_S)
