@@ -183,8 +183,8 @@ def test_forced_leave_and_join_with_a_running_guest(lab, undisturbed):
     left = kvorum(n3, "cluster leave --force")
     assert "ct:103" in left
     assert "CA key" in left
-    kvorum(n3, f"store export --state-dir {re.search(r'/[^ ]+-retired-[^;]+', left)[0]} /root/old")
-    assert n3.path("/root/old/storage.cfg").exists()
+    kvorum(n3, f"store export --state-dir {re.search(r'/[^ ]+-retired-[^;]+', left)[0]} /run/old")
+    assert n3.path("/run/old/storage.cfg").exists()
     assert "third node" in until(lambda: problems(n1).get("quorum-at-risk"), "the problem").remedy
 
     def join(options):

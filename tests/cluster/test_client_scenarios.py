@@ -98,8 +98,8 @@ def address(lab: Lab) -> str:
 def credentials(lab: Lab, address: str, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Create credentials on n1 and copy them out."""
     n1 = lab.node("n1")
-    n1.run(["kvorum", "cluster", "credentials", "--out", "/root/admin.json", "--address", address])
-    inside = n1.path("/root/admin.json")
+    n1.run(["kvorum", "cluster", "credentials", "--out", "/run/admin.json", "--address", address])
+    inside = n1.path("/run/admin.json")
     assert inside.stat().st_mode & 0o777 == 0o600
     outside = tmp_path_factory.mktemp("credentials") / "admin.json"
     outside.write_bytes(inside.read_bytes())

@@ -95,8 +95,8 @@ def lab() -> Iterator[Lab]:
 def credentials(lab: Lab) -> Credentials:
     """A cluster user's credentials."""
     node = lab.node("n1")
-    node.run(["kvorum", "cluster", "credentials", "--out", "/root/admin.json"])
-    return Credentials.load(node.path("/root/admin.json"))
+    node.run(["kvorum", "cluster", "credentials", "--out", "/run/admin.json"])
+    return Credentials.load(node.path("/run/admin.json"))
 
 
 def test_port_scan_finds_only_documented_ports(lab: Lab) -> None:
