@@ -164,7 +164,7 @@ class Replica:
     # Lifecycle
 
     def start(self) -> None:
-        """Load the on-disk state, listen and start the Raft thread.
+        """Load the on-disk state, listen, start the Raft thread and wait until it has replayed the log.
 
         Raises StorageDamaged, OSError, or AlreadyExists if another process is using the directory.
         """
@@ -172,12 +172,16 @@ class Replica:
         self._directory.mkdir(parents=True, exist_ok=True, mode=0o700)
         try:
             self._take_directory()
-            self._assemble()
+            consensus = self._assemble()
         except BaseException:
             self._release()
             raise
+        committed = consensus.raftCommitIndex
         self._thread = threading.Thread(target=self._run, name="raft", daemon=True)
         self._thread.start()
+        # Until then, readers would get the state of the last snapshot, which can be hours old.
+        while consensus.applied_index < committed and self._thread.is_alive():
+            self._thread.join(0.01)
 
     def stop(self) -> None:
         """Transfer leadership if possible, then stop. Idempotent."""
@@ -216,7 +220,7 @@ class Replica:
         except BlockingIOError:
             raise AlreadyExists(f"another process uses {self._directory}", remedy="stop it first") from None
 
-    def _assemble(self) -> None:
+    def _assemble(self) -> Consensus:
         files = LocalFiles(self._directory)
         snapshots = SnapshotStore(files, rest=lambda: time.sleep(_SNAPSHOT_YIELD_S))
         if snapshots.is_there() and not segments.log_exists(files):
@@ -254,6 +258,7 @@ class Replica:
         self._consensus = Consensus(around, self._members)
         self._consensus._poller = Poller(self._consensus, self._transport.poll)
         self._transport.start()
+        return self._consensus
 
     def _write_first_configuration(self, fresh: FileLog) -> None:
         """Write the initial members as entries 1 to n, sorted and in term 0 so that all founders' logs are identical."""

@@ -13,7 +13,7 @@ from clusterfs.raft.consensus import Command
 from clusterfs.raft.core import monotonic
 from kvorum.errors import AlreadyExists, Busy, InvalidInput, NoQuorum, OutcomeUnknown, Refused, Timeout
 
-from support.raft_cluster import Cluster, until
+from support.raft_cluster import Cluster, ListMachine, until
 
 
 def test_three_replicas_elect_leader_and_commit_from_any_node(cluster: Cluster) -> None:
@@ -255,6 +255,20 @@ def test_snapshots_support_catch_up_and_restart(cluster: Cluster) -> None:
         cluster.start(uid)
     cluster.settled(entries)
     assert replica.status().role is Role.stopped
+
+
+def test_a_restart_replays_the_log_before_it_returns(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    uids = cluster.found(3)
+    entries = [f"entry {number}" for number in range(20)]
+    for text in entries:
+        cluster.replicas[cluster.leader()].propose(text.encode(), deadline_s=5)
+    cluster.settled(entries)
+    cluster.replicas.pop(uids[0]).stop()
+    cluster.stop_all()
+    apply = ListMachine.apply
+    monkeypatch.setattr(ListMachine, "apply", lambda *arguments: time.sleep(0.01) or apply(*arguments))
+    cluster.start(uids[0])
+    assert cluster.machines[uids[0]].entries == entries
 
 
 def test_crash_between_snapshot_and_compaction_loses_nothing(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
