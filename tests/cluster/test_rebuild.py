@@ -87,6 +87,8 @@ def lost(tmp_path_factory):
         backed_up = checksum(site, 101)
         site.shell(f"echo newer | dd of={data_path(site, 101)} conv=notrunc status=none")
         latest = checksum(site, 101)
+        # The default is the machine's /var/tmp, where the lost node's scratch files would stay.
+        client.store.write("vzdump.conf", b"tmpdir: /var/lib/vz\n")
         # The node is lost during a live restore, which leaves a config with incomplete disks.
         archive = next(one for one in site.archives("vault") if "qemu-102" in one)
         client.backups.restore(archive, 103, live=True, unique=True, bytes_per_second=50 << 10)

@@ -15,11 +15,15 @@ from support import guest_disks
 
 pytestmark = [pytest.mark.cluster, pytest.mark.soak, pytest.mark.timeout(1800)]
 
+SCRATCH = "ls -A /var/lib/vz | grep kvorum-backup"
+
 
 @pytest.fixture(scope="module")
 def site():
     with cluster_lab("files", 1) as lab, client_of(lab.node("n1")) as client:
         add_repository(lab, client, "vault")
+        # Labs share the machine's /var/tmp.
+        client.store.write("vzdump.conf", b"tmpdir: /var/lib/vz\n")
         guest_disks.write_disk(lab.layout.shared / "mixed.raw")
         config = {"virtio1": "local:0,import-from=/srv/shared/mixed.raw,format=qcow2", "scsi0": "local:0.001"}
         client.tasks.wait(client.guests.create(100, GUEST_KIND_VM, config))
@@ -54,5 +58,6 @@ def test_each_file_system_is_browsed_and_read(site, storage):
     assert content(f"{ext4}/etc/motd") == guest_disks.TEXT
     (task,) = site.client.tasks.list(types=["filerestore"], running_only=True)
     assert site.shell("ps -o uid= -C qemu-system-x86_64") == "65533"
+    assert site.shell(SCRATCH)
     site.client.tasks.cancel(task.upid)
-    until(lambda: not site.shell("ls -A /var/tmp | grep kvorum-backup || pgrep 'qemu|restic' || true"), "the clean-up")
+    until(lambda: not site.shell(f"{SCRATCH} || pgrep 'qemu|restic' || true"), "the clean-up")
