@@ -389,11 +389,9 @@ def test_uefi_and_tpm_state_survive_suspension_and_migration(lab, client, start,
         # As on LVM, the volume is larger than the variable store.
         shell(lab, "cp /usr/share/OVMF/OVMF_VARS_4M.ms.fd /srv/shared/efi.raw; truncate -s 4M /srv/shared/efi.raw")
         efi += ",import-from=/srv/shared/efi.raw"
-    vmid = start(
-        micro(
-            storage, memory="256", machine="q35", bios="ovmf", efidisk0=efi, tpmstate0=tpm, ide2=f"{storage}:cloudinit"
-        )
-    )
+    # The firmware writes boot entries only for the drives in the boot order.
+    drives = {"efidisk0": efi, "tpmstate0": tpm, "ide2": f"{storage}:cloudinit", "boot": "order=scsi0;ide2"}
+    vmid = start(micro(storage, memory="256", machine="q35", bios="ovmf", **drives))
     until(lambda: b"BdsDxe" in client.guests.console_log(vmid), "the UEFI boot manager", max_wait_s=180)
     client.tasks.wait(client.vms.hibernate(vmid))
     client.tasks.wait(client.guests.start(vmid))
