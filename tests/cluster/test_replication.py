@@ -145,7 +145,7 @@ def test_jobs_that_cannot_work_are_refused(lab, client):
     assert [(one.rate, one.disabled) for one in client.replication.jobs(101)] == [(0, False)]
     with pytest.raises(AlreadyExists):
         client.replication.create(101, "n2")
-    with pytest.raises(Refused, match="is a replica"):
+    with pytest.raises(Refused, match="as the replica of guest 101"):
         client.volumes.remove("tank:vm-101-disk-0", node="n2")
     assert not client.storages.orphans("tank", node="n2")
     client.tasks.wait(client.guests.migrate(101, "n2"))

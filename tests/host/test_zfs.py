@@ -152,7 +152,7 @@ def test_a_replicated_container_rolls_back_and_migrates(nodes):
         n1.finish(container.snapshot.post(snapname="first"))
         n1.run(f"echo new >{root}/file")
         replicate(n1, job := add_job(n1, 501, n2))
-        with pytest.raises(ResourceException, match="is a replica"):
+        with pytest.raises(ResourceException, match="as the replica of guest 501"):
             n2.node.storage("tank").content("tank:subvol-501-disk-0").delete()
         n1.finish(container.snapshot("first").rollback.post(start=1))
         n1.finish(container.resize.put(disk="rootfs", size="48M"))
