@@ -276,7 +276,7 @@ def test_the_cluster_configuration_is_restored(root, api, client):
     client.backups.delete_job("saved")
     create_vm(client, 494)
     root.go("storage/n1/local/backups")
-    root.row_action("vzdump-config-n1", "Restore")
+    root.row_action("settings", "Restore")
     root.fill({"What to restore": "0"})
     expect(root.dialog).to_contain_text("only to a cluster without guests")
     for resource in api.cluster.ha.resources.get():
@@ -289,8 +289,8 @@ def test_the_cluster_configuration_is_restored(root, api, client):
     expect(root.dialog.locator("[type=submit]")).to_be_enabled()
     root.submit()
     assert "saved" in {pool["poolid"] for pool in api.pools.get()} and not client.backups.jobs()
-    root.edit("vzdump-config-n1", {"What to restore": "1"}, action="Restore")
+    root.edit("settings", {"What to restore": "1"}, action="Restore")
     assert [job.id for job in client.backups.jobs()] == ["saved"]
-    root.edit("vzdump-config-n1", action="Delete")
+    root.edit("settings", action="Delete")
     api.pools("saved").delete()
     client.backups.delete_job("saved")
