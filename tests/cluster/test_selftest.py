@@ -128,9 +128,9 @@ def test_a_restic_storage_is_checked_and_left_empty(lab, client):
 @pytest.mark.soak
 def test_a_broken_storage_fails_with_its_name_and_cause(lab, client):
     node = lab.node("n1")
-    node.run(["sh", "-ec", "mkdir /var/lib/broken; mount -t tmpfs none /var/lib/broken"])
-    client.storages.add("broken", "dir", {"path": "/var/lib/broken", "content": "images,backup", "nodes": "n1"})
-    node.run(["mount", "-o", "remount,ro", "/var/lib/broken"])
+    node.run(["sh", "-ec", "mkdir /var/lib/vz/broken; mount -t tmpfs none /var/lib/vz/broken"])
+    client.storages.add("broken", "dir", {"path": "/var/lib/vz/broken", "content": "images,backup", "nodes": "n1"})
+    node.run(["mount", "-o", "remount,ro", "/var/lib/vz/broken"])
     try:
         code, report, checks = selftest(
             node,
