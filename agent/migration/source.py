@@ -643,7 +643,10 @@ async def finish_on_target(
 async def clean_up_source(
     context: SourceContext, departure: OutgoingMigration, *, log_line: Callable[[str], None]
 ) -> None:
-    """Remove the guest's local volumes and files once it runs on the target. A failure only wastes disk space."""
+    """Remove the guest's local volumes and files once it runs on the target.
+
+    Recovery tries again after a transient error. Any other failure only wastes disk space.
+    """
     vmid, kind = Vmid(departure.vmid), GuestKind(departure.kind)
     driver = context.host.drivers[kind]
     try:
@@ -653,9 +656,14 @@ async def clean_up_source(
         for volid in departure.copied:
             try:
                 await storages.free(Volid(volid))
+            except PASSING:
+                raise
             except KvorumError as error:
                 log_line(f"keeping {volid} on {context.host.node()}: {error.message}")
         await driver.forget(vmid)
+    except PASSING as error:
+        log_line(f"the cleanup of guest {vmid} on {context.host.node()} will be retried: {error.message}")
+        return
     except KvorumError as error:
         log_line(f"cannot clean up guest {vmid} on {context.host.node()}: {error.message}")
     context.records.remove(departure)

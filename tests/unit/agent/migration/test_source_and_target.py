@@ -84,6 +84,22 @@ async def test_tunnel_teardown_failure_preserves_guest_memory(tmp_path: Path) ->
     assert world.is_at_target() and world.is_clean() and not world.target.started
 
 
+async def test_source_volumes_are_freed_once_quorum_is_back(tmp_path: Path) -> None:
+    world = World(tmp_path, LOCAL)
+    world.source_disks.volumes["local:100/vm-100-disk-0.qcow2"] = 4096
+
+    async def fail(volid):
+        raise NoQuorum("no leader")
+
+    world.source_disks.free = fail
+    assert await run(world, tmp_path) == (TaskState.ok, "")
+    await recover_outgoing(world.outgoing)
+    assert world.is_at_target() and world.source_disks.volumes
+    del world.source_disks.free
+    await recover_outgoing(world.outgoing)
+    assert world.is_at_target() and world.is_clean() and not world.source_disks.volumes
+
+
 async def test_a_failed_copy_leaves_the_guest_running_and_the_target_clean(tmp_path: Path) -> None:
     world = World(tmp_path, LOCAL)
     world.source_disks.volumes["local:100/vm-100-disk-0.qcow2"] = 4096
