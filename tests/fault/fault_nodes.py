@@ -22,6 +22,14 @@ from cluster.store_daemons import Ca, Node, eventually, join
 DISK_MIB = 768
 
 
+def _thread_states(pid: int) -> set[str]:
+    states = set()
+    for stat in Path(f"/proc/{pid}/task").glob("*/stat"):
+        with suppress(FileNotFoundError, ProcessLookupError):
+            states.add(stat.read_text().rpartition(") ")[2][0])
+    return states
+
+
 class FaultNode(Node):
     def __init__(self, directory: Path, ca: Ca, name: str, address: str) -> None:
         place = directory / name
@@ -60,7 +68,12 @@ class FaultNode(Node):
             self.signal(signal.SIGSTOP)
             self.is_frozen = True
             assert self.process is not None
-            os.waitid(os.P_PID, self.process.pid, os.WSTOPPED | os.WNOWAIT)
+            # waitid would wait for all threads. One that has sent a request to the daemon's own mount, as the inotify
+            # thread does, sleeps in the kernel (state D) until the thaw.
+            deadline = time.monotonic() + 10
+            while (states := _thread_states(self.process.pid)) - set("TDZ"):
+                assert time.monotonic() < deadline, f"{self.name} does not stop: {states}"
+                time.sleep(0.001)
 
     def thaw(self) -> None:
         if self.is_running and self.is_frozen:
