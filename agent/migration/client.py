@@ -200,11 +200,11 @@ class RemoteTarget:
         await self._run_task("MigrateGuest", request, f"guest {vmid} is stopped on {self._node} and cannot move back")
 
     async def _run_task(self, method: str, request: Any, failure: str) -> None:
-        channel = self._reach()
-        tasks: Any = task_pb2_grpc.TaskServiceStub(channel)
+        guests = guest_pb2_grpc.GuestServiceStub(self._reach())
         try:
-            started = await getattr(guest_pb2_grpc.GuestServiceStub(channel), method)(request, timeout=FINISH_TIMEOUT_S)
+            started = await getattr(guests, method)(request, timeout=FINISH_TIMEOUT_S)
             while True:
+                tasks: Any = task_pb2_grpc.TaskServiceStub(self._reach())
                 found = await tasks.GetTask(task_pb2.GetTaskRequest(upid=started.task), timeout=FINISH_TIMEOUT_S)
                 if found.task.state != task_pb2.TASK_STATE_RUNNING:
                     break
@@ -346,9 +346,10 @@ class LibvirtMover:
     @contextlib.asynccontextmanager
     async def connected(self, target: NodeName, prepared: PreparedTarget) -> AsyncIterator[TransferSession]:
         uid = await self._uid_of(target)
-        stub: Any = migration_pb2_grpc.MigrationServiceStub(self._channel(target))
 
         async def connect() -> ByteStream:
+            # The channel is replaced, and the old one closed, when a link fails.
+            stub: Any = migration_pb2_grpc.MigrationServiceStub(self._channel(target))
             call = stub.TunnelMigration()
             try:
                 await call.write(migration_pb2.TunnelMigrationRequest(migration_id=prepared.migration_id))
