@@ -18,6 +18,7 @@ from kvorum.config import SectionConfig
 from kvorum.errors import InvalidInput, Refused
 
 from . import archives
+from .defaults import default_tmpdir
 from .output import output_of
 from .scratch import workspace
 from .vma import damaged
@@ -55,7 +56,7 @@ def require_config_archive(archive: str) -> None:
 
 async def read_archive(context: OperationContext, handle: TaskHandle, archive: str) -> dict[str, bytes]:
     require_config_archive(archive)
-    async with workspace(handle) as space:
+    async with workspace(handle, await default_tmpdir(context)) as space:
         source = await archives.reader(await context.storages(), space, archive)
         data = await output_of([*source, space.worker("relay_tar")])
     return await asyncio.to_thread(read_files, data)

@@ -14,7 +14,6 @@ from agent.background import uninterrupted
 from agent.host.commands import run
 from agent.host.pipeline import Stage
 from agent.tasks import TaskHandle, UndoStep
-from kvorum.config.backup import BACKUP_OPTIONS
 from kvorum.errors import CommandFailed, KvorumError, QuotaExceeded
 
 from .worker import PROGRESS, WARNING
@@ -116,7 +115,7 @@ class Workspace:
 
 
 @asynccontextmanager
-async def workspace(handle: TaskHandle, parent: str = BACKUP_OPTIONS["tmpdir"].default) -> AsyncIterator[Workspace]:
+async def workspace(handle: TaskHandle, parent: str) -> AsyncIterator[Workspace]:
     space = Workspace(handle, scratch_path(handle, Path(parent)))
     try:
         space.path.mkdir(mode=0o711)

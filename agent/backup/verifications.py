@@ -25,6 +25,7 @@ from kvorum.ids import Volid, parse_volid
 from kvorum.upid import Upid
 
 from .archives import verify
+from .defaults import default_tmpdir
 from .repository import reading
 from .results import path_of
 from .scratch import workspace
@@ -137,19 +138,19 @@ async def read_each(
 ) -> dict[str, str]:
     """Read backups, record the results and return the errors. `listed` has all backups of their storage."""
     storages = await context.storages()
+    tmpdir = await default_tmpdir(context)
     failures = {}
     for archive in archives:
-        try:
-            async with workspace(handle) as space:
+        # A failure of the scratch directory or of the whole storage is raised, as it says nothing about the backup.
+        async with workspace(handle, tmpdir) as space:
+            try:
                 await verify(storages, space, archive)
-            handle.log(f"{archive}: OK")
-        except KvorumError as error:
-            # This raises if the storage itself has become unavailable, which says nothing about the backup.
-            if any(one.volid == archive for one in listed) and not await storages.exists(Volid(archive)):
-                handle.log(f"{archive} was removed meanwhile")
-                continue
-            failures[archive] = error.message
-            handle.log(f"{archive}: {error.message}")
+            except KvorumError as error:
+                if any(one.volid == archive for one in listed) and not await storages.exists(Volid(archive)):
+                    handle.log(f"{archive} was removed meanwhile")
+                    continue
+                failures[archive] = error.message
+        handle.log(f"{archive}: {failures.get(archive, 'OK')}")
         await record(context, listed, [archive], Verification(archive not in failures, handle.upid))
     return failures
 

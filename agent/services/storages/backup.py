@@ -30,7 +30,7 @@ from agent.backup import (
     restore_test,
 )
 from agent.backup.copies import copy_backups, require_repositories
-from agent.backup.defaults import load_defaults
+from agent.backup.defaults import default_tmpdir, load_defaults
 from agent.backup.files import download, list_files
 from agent.backup.guest_config import RestorePlan, is_bare_size
 from agent.backup.job_runs import JobRunner
@@ -234,7 +234,7 @@ class BackupService(backup_pb2_grpc.BackupServiceServicer):
 
     @_on_node
     async def GetBackupConfig(self, request: pb.GetBackupConfigRequest, context: Any) -> pb.GetBackupConfigResponse:
-        async with workspace(InlineHandle()) as space:
+        async with workspace(InlineHandle(), await default_tmpdir(self._host)) as space:
             archive = await archives.inspect(await self._host.storages(), space, request.archive)
         return pb.GetBackupConfigResponse(config=redact_file(archive.config))
 

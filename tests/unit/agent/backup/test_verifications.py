@@ -54,3 +54,19 @@ async def test_results_are_listed_with_their_backups_and_leave_with_them(tmp_pat
     (dump / BAD).unlink()
     await verify_all(node("n1"), InlineHandle(), storage="", archive=f"one:backup/{GOOD}")
     assert [BAD.encode() in content for content in store.values()] == [False]
+
+
+async def test_a_scratch_directory_that_fails_does_not_mark_backups_as_damaged(tmp_path):
+    (dump := tmp_path / "dump").mkdir()
+    subprocess.run(["tar", "-czf", dump / GOOD, "-C", "/etc", "passwd"], check=True)
+    storages = Storages.parse(f"dir: one\n\tpath {tmp_path}\n\tcontent backup\n")
+
+    async def load():
+        return storages
+
+    # Not even root can create a directory there.
+    node = SimpleNamespace(store=Store({"vzdump.conf": b"tmpdir: /proc/self\n"}), node=lambda: "n1", storages=load)
+    with pytest.raises(CommandFailed, match=r"^/proc/self: "):
+        await verify_all(node, InlineHandle(), storage="one", archive="")
+    [volume] = await with_results(node, storages, await storages.list("one", "backup"))
+    assert volume.verification is None
