@@ -20,7 +20,7 @@ from agent.storage.naming import Content
 from agent.store.edit import change, load
 from agent.tasks import TaskHandle, warn
 from kvorum.backup_names import parse_backup_name
-from kvorum.errors import CommandFailed, KvorumError, NotFound, Refused
+from kvorum.errors import CommandFailed, KvorumError, NotFound, QuotaExceeded, Refused
 from kvorum.ids import Volid, parse_volid
 from kvorum.upid import Upid
 
@@ -145,6 +145,8 @@ async def read_each(
         async with workspace(handle, tmpdir) as space:
             try:
                 await verify(storages, space, archive)
+            except QuotaExceeded:
+                raise
             except KvorumError as error:
                 if any(one.volid == archive for one in listed) and not await storages.exists(Volid(archive)):
                     handle.log(f"{archive} was removed meanwhile")

@@ -1,5 +1,6 @@
 """The result of a verification stays with its backup."""
 
+import asyncio
 import subprocess
 from types import SimpleNamespace
 
@@ -8,7 +9,7 @@ import pytest
 from agent.backup.verifications import verify_all, with_results
 from agent.storage import Storages
 from agent.tasks.inline import InlineHandle
-from kvorum.errors import CommandFailed, NotFound
+from kvorum.errors import CommandFailed, NotFound, QuotaExceeded
 
 GOOD, BAD = (f"vzdump-lxc-100-2026_01_0{day}-00_00_00.tar.gz" for day in (1, 2))
 
@@ -56,7 +57,8 @@ async def test_results_are_listed_with_their_backups_and_leave_with_them(tmp_pat
     assert [BAD.encode() in content for content in store.values()] == [False]
 
 
-async def test_a_scratch_directory_that_fails_does_not_mark_backups_as_damaged(tmp_path):
+@pytest.mark.parametrize("is_full", [False, True])
+async def test_a_scratch_directory_that_fails_does_not_mark_backups_as_damaged(tmp_path, monkeypatch, is_full):
     (dump := tmp_path / "dump").mkdir()
     subprocess.run(["tar", "-czf", dump / GOOD, "-C", "/etc", "passwd"], check=True)
     storages = Storages.parse(f"dir: one\n\tpath {tmp_path}\n\tcontent backup\n")
@@ -64,9 +66,15 @@ async def test_a_scratch_directory_that_fails_does_not_mark_backups_as_damaged(t
     async def load():
         return storages
 
-    # Not even root can create a directory there.
-    node = SimpleNamespace(store=Store({"vzdump.conf": b"tmpdir: /proc/self\n"}), node=lambda: "n1", storages=load)
-    with pytest.raises(CommandFailed, match=r"^/proc/self: "):
+    if is_full:
+        # Reading a container from Proxmox Backup Server downloads it under this guard.
+        monkeypatch.setattr("agent.backup.archives.reader", lambda _, space, __: space.guard_space(asyncio.sleep(5)))
+        monkeypatch.setattr("agent.backup.scratch.RESERVE_BYTES", 1 << 60)
+    # Not even root can create a directory in /proc.
+    tmpdir = tmp_path if is_full else "/proc/self"
+    store = Store({"vzdump.conf": f"tmpdir: {tmpdir}\n".encode()})
+    node = SimpleNamespace(store=store, node=lambda: "n1", storages=load)
+    with pytest.raises(QuotaExceeded if is_full else CommandFailed, match=f"^{tmpdir}"):
         await verify_all(node, InlineHandle(), storage="one", archive="")
     [volume] = await with_results(node, storages, await storages.list("one", "backup"))
     assert volume.verification is None
