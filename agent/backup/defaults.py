@@ -2,13 +2,13 @@
 
 import asyncio
 from collections.abc import Mapping
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 from agent.guests.context import OperationContext
 from agent.storage import Storages
 from agent.store.edit import load
+from agent.tasks import notice
 from kvorum.config import vzdump_conf
 from kvorum.config.backup import BACKUP_OPTIONS, BackupOptions
 from kvorum.errors import ConfigError
@@ -58,10 +58,16 @@ async def load_defaults(context: OperationContext) -> Defaults:
 
 async def default_tmpdir(context: OperationContext) -> str:
     """Return the scratch directory for reading archives. A mistake in vzdump.conf must not prevent a restore."""
-    with suppress(ConfigError):
-        if await asyncio.to_thread(Path(path := (await load_defaults(context)).options["tmpdir"]).is_dir):
+    try:
+        path = (await load_defaults(context)).options["tmpdir"]
+        if await asyncio.to_thread(Path(path).is_dir):
             return path
-    return BACKUP_OPTIONS["tmpdir"].default
+        problem = f"'tmpdir' of vzdump.conf, {path}, is not a directory"
+    except ConfigError as error:
+        problem = error.message
+    fallback = BACKUP_OPTIONS["tmpdir"].default
+    notice(f"{problem}; using {fallback} for scratch files")
+    return fallback
 
 
 def _read_node_file() -> bytes:

@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 import msgspec
 
 from agent.guests.context import OperationContext
+from agent.host.pipeline import CommandAborted
 from agent.storage import Storages
 from agent.storage.driver import Verification, VolumeInfo
 from agent.storage.drivers import restic_repair
@@ -20,7 +21,7 @@ from agent.storage.naming import Content
 from agent.store.edit import change, load
 from agent.tasks import TaskHandle, warn
 from kvorum.backup_names import parse_backup_name
-from kvorum.errors import CommandFailed, KvorumError, NotFound, QuotaExceeded, Refused
+from kvorum.errors import CommandFailed, KvorumError, NotFound, QuotaExceeded, Refused, Timeout, Unreachable
 from kvorum.ids import Volid, parse_volid
 from kvorum.upid import Upid
 
@@ -134,18 +135,23 @@ async def _verify_storage(
 
 
 async def read_each(
-    context: OperationContext, handle: TaskHandle, listed: Sequence[VolumeInfo], archives: Iterable[str]
+    context: OperationContext,
+    handle: TaskHandle,
+    listed: Sequence[VolumeInfo],
+    archives: Iterable[str],
+    *,
+    tmpdir: str = "",
 ) -> dict[str, str]:
     """Read backups, record the results and return the errors. `listed` has all backups of their storage."""
     storages = await context.storages()
-    tmpdir = await default_tmpdir(context)
+    tmpdir = tmpdir or await default_tmpdir(context)
     failures = {}
     for archive in archives:
-        # A failure of the scratch directory or of the whole storage is raised, as it says nothing about the backup.
+        # A failure of a tool, the scratch directory or the storage is raised, as it says nothing about the backup.
         async with workspace(handle, tmpdir) as space:
             try:
                 await verify(storages, space, archive)
-            except QuotaExceeded:
+            except (CommandAborted, QuotaExceeded, Timeout, Unreachable):
                 raise
             except KvorumError as error:
                 if any(one.volid == archive for one in listed) and not await storages.exists(Volid(archive)):

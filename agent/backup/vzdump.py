@@ -176,7 +176,8 @@ class BackupRun:
         if await verifications.is_damaged(host, storages, storage := self.options["storage"]):
             async with reading(self.handle, storages, storage):
                 listed = await storages.list(storage, "backup")
-                if failures := await verifications.read_each(host, self.handle, listed, [volid]):
+                tmpdir = self.options["tmpdir"]
+                if failures := await verifications.read_each(host, self.handle, listed, [volid], tmpdir=tmpdir):
                     raise TaskFailed(f"{volid} uses damaged data of its repository: {failures[volid]}")
 
     async def _back_up_or_follow(self, vmid: Vmid, log: GuestLog) -> None:

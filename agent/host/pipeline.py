@@ -23,6 +23,10 @@ from .commands import STALL_S
 _PIPE_BYTES = 1 << 20
 
 
+class CommandAborted(CommandFailed):
+    """A command is missing or was killed, so its failure says nothing about its input."""
+
+
 @dataclass(frozen=True, slots=True)
 class Stage:
     argv: Sequence[str | Path]
@@ -90,7 +94,7 @@ def _pipe() -> tuple[FileIO, FileIO]:
 
 async def _start(stage: Stage, source: FileIO, sink: FileIO) -> asyncio.subprocess.Process:
     if not shutil.which(stage.argv[0]):
-        raise CommandFailed(f"{stage.argv[0]} is not installed on this node", remedy="install its package")
+        raise CommandAborted(f"{stage.argv[0]} is not installed on this node", remedy="install its package")
     return await asyncio.create_subprocess_exec(
         *("setpriv", "--pdeathsig", "KILL", *stage.argv),
         stdin=source,
@@ -110,7 +114,10 @@ async def _finish(stage: Stage, process: asyncio.subprocess.Process, sink: FileI
             line = (await process.stderr.readline()).decode(errors="replace").strip()[:300]
             if line and not stage.on_line(line):
                 lines = [*lines[:2], *lines[2:][-1:], line]
-    if (status := await process.wait()) not in stage.ok_codes:
+    status = await process.wait()
+    if -status in (signal.SIGKILL, signal.SIGTERM):
+        raise CommandAborted(f"{stage.argv[0]} was killed", remedy="check whether the node ran out of memory")
+    if status not in stage.ok_codes:
         raise CommandFailed("; ".join(lines) or f"{stage.argv[0]} exited with status {status}")
     sink.close()
 

@@ -1,15 +1,18 @@
 """The result of a verification stays with its backup."""
 
 import asyncio
+import shutil
 import subprocess
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
 
-from agent.backup.verifications import verify_all, with_results
+from agent.backup.verifications import list_backups, verify_all, with_results
+from agent.host.pipeline import run_pipeline
 from agent.storage import Storages
 from agent.tasks.inline import InlineHandle
-from kvorum.errors import CommandFailed, NotFound, QuotaExceeded
+from kvorum.errors import CommandFailed, KvorumError, NotFound, QuotaExceeded
 
 GOOD, BAD = (f"vzdump-lxc-100-2026_01_0{day}-00_00_00.tar.gz" for day in (1, 2))
 
@@ -57,24 +60,60 @@ async def test_results_are_listed_with_their_backups_and_leave_with_them(tmp_pat
     assert [BAD.encode() in content for content in store.values()] == [False]
 
 
-@pytest.mark.parametrize("is_full", [False, True])
-async def test_a_scratch_directory_that_fails_does_not_mark_backups_as_damaged(tmp_path, monkeypatch, is_full):
+@pytest.fixture
+def node(tmp_path):
+    """A node whose storage 'one' has an intact backup."""
     (dump := tmp_path / "dump").mkdir()
     subprocess.run(["tar", "-czf", dump / GOOD, "-C", "/etc", "passwd"], check=True)
-    storages = Storages.parse(f"dir: one\n\tpath {tmp_path}\n\tcontent backup\n")
 
     async def load():
-        return storages
+        return Storages.parse(f"dir: one\n\tpath {tmp_path}\n\tcontent backup\n")
 
+    return SimpleNamespace(store=Store(), node=lambda: "n1", storages=load)
+
+
+async def result_on(node):
+    [volume] = await list_backups(node, await node.storages(), "one")
+    return volume.verification
+
+
+@pytest.mark.parametrize("is_full", [False, True])
+async def test_a_scratch_directory_that_fails_does_not_mark_backups_as_damaged(node, tmp_path, monkeypatch, is_full):
     if is_full:
         # Reading a container from Proxmox Backup Server downloads it under this guard.
         monkeypatch.setattr("agent.backup.archives.reader", lambda _, space, __: space.guard_space(asyncio.sleep(5)))
         monkeypatch.setattr("agent.backup.scratch.RESERVE_BYTES", 1 << 60)
     # Not even root can create a directory in /proc.
     tmpdir = tmp_path if is_full else "/proc/self"
-    store = Store({"vzdump.conf": f"tmpdir: {tmpdir}\n".encode()})
-    node = SimpleNamespace(store=store, node=lambda: "n1", storages=load)
+    node.store["vzdump.conf"] = f"tmpdir: {tmpdir}\n".encode()
     with pytest.raises(QuotaExceeded if is_full else CommandFailed, match=f"^{tmpdir}"):
         await verify_all(node, InlineHandle(), storage="one", archive="")
-    [volume] = await with_results(node, storages, await storages.list("one", "backup"))
-    assert volume.verification is None
+    assert await result_on(node) is None
+
+
+@pytest.mark.parametrize(
+    ("script", "message"),
+    [(None, "tar is not installed"), ("kill -KILL $$", "tar was killed"), ("exec sleep 60", "makes no progress")],
+)
+async def test_a_tool_that_cannot_finish_does_not_mark_backups_as_damaged(node, tmp_path, monkeypatch, script, message):
+    (programs := tmp_path / "bin").mkdir()
+    for name in ("setpriv", "dd", "pigz", "rm", "sleep"):
+        (programs / name).symlink_to(shutil.which(name))
+    if script:
+        (programs / "tar").write_text(f"#!/bin/sh\n{script}\n")
+        (programs / "tar").chmod(0o755)
+    monkeypatch.setenv("PATH", str(programs))
+    if "progress" in message:
+        monkeypatch.setattr("agent.backup.archives.run_pipeline", partial(run_pipeline, stall_s=0.4))
+    with pytest.raises(KvorumError, match=message):
+        await verify_all(node, InlineHandle(), storage="one", archive="")
+    assert await result_on(node) is None
+
+
+@pytest.mark.parametrize("conf", ["tmpdir: /does/not/exist\n", "compress: wrong\n"])
+async def test_an_unusable_tmpdir_setting_is_reported_and_does_not_prevent_reading(node, caplog, conf):
+    node.store["vzdump.conf"] = conf.encode()
+    caplog.set_level("INFO")
+    await verify_all(node, InlineHandle(), storage="one", archive="")
+    assert (await result_on(node)).is_ok
+    assert "using /var/tmp for scratch files" in caplog.text
