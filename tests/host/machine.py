@@ -3,11 +3,13 @@
 import json
 import os
 import re
+import select
 import shutil
 import signal
 import socket
 import subprocess
 import time
+from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
 
@@ -68,9 +70,10 @@ class Daemon:
 
     def cut_power(self):
         if pid := self.pid:
-            os.kill(pid, signal.SIGKILL)
-        while self.pid:
-            time.sleep(0.1)
+            # A dying process loses its command line long before it releases the locks on its PID file and disks.
+            with suppress(ProcessLookupError), os.fdopen(os.pidfd_open(pid)) as process:
+                signal.pidfd_send_signal(process.fileno(), signal.SIGKILL)
+                assert select.select([process], [], [], TIMEOUT_S)[0], f"process {pid} does not exit"
 
 
 class Qemu(Daemon):
