@@ -124,7 +124,8 @@ def _held(case: ResourceContext, service: Service) -> Service | None:
     if held is None or case.matches_incarnation(service):
         return held
     again = msgspec.structs.replace(case.order_start(service, held.cause), wait_since=held.wait_since)
-    return start_order.held_start(case, again)
+    # The guests that it waits for restart in the batch of the lost lease.
+    return start_order.held_start(case, in_batch(service, again) if service.batch else again)
 
 
 def _start_cause(case: ResourceContext, service: Service) -> str:

@@ -337,6 +337,14 @@ def test_recovered_guests_follow_startup_options() -> None:
     assert started_of(after(now, NOW + 10)) == set(SIDS)
 
 
+def test_startup_order_holds_if_the_node_restarts_during_the_wait() -> None:
+    now = after(recovering(Startup(2), Startup(1), Startup()))
+    now = replace(now, nodes={**now.nodes, N2: node(N2, incarnation=2)})
+    now = after(after(after(now)))
+    assert started_of(now) == {WEB}
+    assert started_of(after(after(answered(now, WEB)))) == {WEB, DB}
+
+
 def test_startup_wait_is_bounded_and_skips_failed_guest() -> None:
     now = after(recovering(Startup(2), Startup(1, up_s=3600), Startup()))
     assert started_of(after(now, NOW + STARTUP_S)) == set(SIDS)
