@@ -123,7 +123,7 @@ class Daemon:
             self._woken_by = woken_by
             self._idle.begin_round(now)
             self.round()
-            is_busy = self.is_managing or self.is_writing or self.wants_slot or self.memory is not woken_by[1]
+            is_busy = self.is_managing or self.is_writing or self.wants_slot or self.memory != woken_by[1]
             if not is_busy and lrm.is_idle(self.memory, self.local_view()):
                 self._idle.allow(self._manager_idle_s)
         self.host.after(self.host.random.uniform(*ROUND_S), partial(self._again, life))

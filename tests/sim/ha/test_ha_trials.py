@@ -133,7 +133,7 @@ def mild(seed: int) -> SimulationResult:
 
 @pytest.mark.soak
 def test_tolerated_stalls_cause_no_kill_or_fence() -> None:
-    outcomes = [mild(seed) for seed in range(15)]
+    outcomes = [mild(seed) for seed in range(90)]
     assert [f"seed {outcome.seed}: {outcome.violation}" for outcome in outcomes if outcome.violation] == []
     assert sum(outcome.counts.get("keepers: paused", 0) for outcome in outcomes) > 5, "the stalls must cause pauses"
 
