@@ -63,7 +63,7 @@ def first_violation(rule: str, mutation: Mutation = HONEST, kinds: Sequence[str]
     ("rule", "mutation", "kinds"),
     [
         pytest.param(
-            "S3", Mutation(guards=Guards(of_fences=False)), ("freeze", "cut", "power", "restart-daemon"),
+            "S3", Mutation(guards=Guards(of_fences=False)), ("freeze", "cut", "slow-disks"),
             id="a fence does not ask whether the lease was renewed",
         ),
         pytest.param("S8", Mutation(rejoins_uncleared=True), (), id="a keeper takes a new lease before its guests are gone"),
@@ -297,7 +297,7 @@ def answers_no_command(patch: pytest.MonkeyPatch) -> None:
             "S12", asks_not_whether_it_may_run_where_it_lies, ("move-by-hand", "command", "shut-down", "cut"),
             id="where its file lies",
         ),
-        pytest.param("S14", forgets_an_error, ("spoil", "spoil", "crash-guest", "request"), id="forgets an error"),
+        pytest.param("S14", forgets_an_error, ("spoil", "request"), id="forgets an error"),
         pytest.param("S15", fences_whoever_is_silent, ("power", "cut"), id="fences whoever is silent"),
         pytest.param("S1", asks_only_the_source, ("snatch", "add"), id="asks only the source of a migration"),
         pytest.param(
