@@ -185,15 +185,8 @@ class LrmExecutor:
         There is no timeout; the agent aborts stalled migrations.
         """
         vmid = parse_sid(sid)[1]
-        request = guest_pb2.MigrateGuestRequest(
-            name=guest_resource(vmid), target_node=node_resource(target), with_local_disks=True, restart=True
-        )
-        try:
-            upid = (await self._guests.MigrateGuest(request, timeout=CALL_S, metadata=CALLER)).task
-        except grpc.aio.AioRpcError as error:
-            # The task may exist although its response came too late. A retry would queue a second one.
-            if error.code() is not grpc.StatusCode.DEADLINE_EXCEEDED or not (upid := await self._migration_of(vmid)):
-                raise
+        # A migration outlives a restart of this daemon. Reporting it as failed would hide the copy on its target.
+        upid = await self._migration_of(vmid) or await self._begin_migration(vmid, target)
         while True:
             try:
                 await self._wait(upid, MIGRATE_POLL_S)
@@ -203,6 +196,18 @@ class LrmExecutor:
                 await asyncio.sleep(SETTLE_POLL_S)
                 if not await self._is_running(upid, vmid):
                     raise
+
+    async def _begin_migration(self, vmid: int, target: str) -> str:
+        request = guest_pb2.MigrateGuestRequest(
+            name=guest_resource(vmid), target_node=node_resource(target), with_local_disks=True, restart=True
+        )
+        try:
+            upid: str = (await self._guests.MigrateGuest(request, timeout=CALL_S, metadata=CALLER)).task
+        except grpc.aio.AioRpcError as error:
+            # The task may exist although its response came too late. A retry would queue a second one.
+            if error.code() is not grpc.StatusCode.DEADLINE_EXCEEDED or not (upid := await self._migration_of(vmid)):
+                raise
+        return upid
 
     async def _migration_of(self, vmid: int) -> str:
         request = task_pb2.ListTasksRequest(node=node_resource(self._node), vmid=vmid, running_only=True)

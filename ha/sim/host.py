@@ -135,7 +135,8 @@ class SimHost:
     crash_after_acquire_s: float = 0.0
     bad_starts: set[str] = field(default_factory=set)
     # Guests with an outgoing migration in the agent's records.
-    migrating: set[str] = field(default_factory=set)
+    # The callers that wait for each running migration.
+    migrating: dict[str, list[Callable[[str], None]]] = field(default_factory=dict)
     # Generator for the store's renewal timing hints; None disables hints.
     hints: Random | None = None
     on_boot: Callable[[], None] = lambda: None

@@ -45,15 +45,19 @@ class Migration:
 
     def begin(self) -> None:
         """Lock the guest and start the migration. Removing the lock invalidates this attempt."""
+        if self.sid in self.source.migrating:
+            # Like the real executor, follow the migration that began before the daemon restarted.
+            self.source.migrating[self.sid].append(self.done)
+            return
         store, path = self.source.store, config_path(self.sid, self.source.name)
         file = store.truth.files.get(path) if store.has_majority(self.source.name) else None
-        if file is None or self.sid in self.source.migrating:
-            self._answer("the guest is not owned by this node or is migrating")
+        if file is None:
+            self._answer("the guest is not owned by this node")
             return
         if file.content not in ("", MIGRATE_LOCK):
             self._answer(f"the guest is locked ({file.content})")
             return
-        self.source.migrating.add(self.sid)
+        self.source.migrating[self.sid] = [self.done]
 
         def locked(answer: Answer) -> None:
             if isinstance(answer, Done):
@@ -133,8 +137,8 @@ class Migration:
 
     def _end(self, cause: str) -> None:
         """Finish the attempt. The lock stays until the next start or migration clears it."""
-        self.source.migrating.discard(self.sid)
-        self._answer(cause)
+        for done in self.source.migrating.pop(self.sid, ()):
+            self.source.after(0.01, partial(done, cause))
 
     def _answer(self, cause: str) -> None:
         self.source.after(0.01, partial(self.done, cause))

@@ -109,8 +109,22 @@ async def test_a_migration_whose_response_timed_out_is_followed(monkeypatch):
         async def WaitTask(self, request, **_):
             return task_pb2.WaitTaskResponse(task=task_pb2.Task(error=f"result of {request.upid}"))
 
-    executor = executor_of(SlowAgent([task_pb2.Task(type="qmigrate", upid="queued")]), monkeypatch)
+    executor = executor_of(SlowAgent([], [task_pb2.Task(type="qmigrate", upid="queued")]), monkeypatch)
     assert (await executor.perform(lrm.Migrate(sid=Sid("vm:100"), uid="o1", target="n2"))).cause == "result of queued"
+
+
+async def test_a_migration_from_before_a_restart_is_followed(monkeypatch):
+    class BusyAgent(Agent):
+        async def MigrateGuest(self, request, **_):
+            raise grpc.aio.AioRpcError(
+                grpc.StatusCode.FAILED_PRECONDITION, grpc.aio.Metadata(), grpc.aio.Metadata(), "guest is locked"
+            )
+
+        async def WaitTask(self, request, **_):
+            return task_pb2.WaitTaskResponse(task=task_pb2.Task(error=f"result of {request.upid}"))
+
+    executor = executor_of(BusyAgent([task_pb2.Task(type="qmigrate", upid="earlier")]), monkeypatch)
+    assert (await executor.perform(lrm.Migrate(sid=Sid("vm:100"), uid="o1", target="n2"))).cause == "result of earlier"
 
 
 @pytest.mark.parametrize(("memory", "waits", "is_cancelled"), [("512", [120], True), ("262144", [120, 256], False)])
