@@ -180,10 +180,10 @@ def migrate(case: ResourceContext, service: Service) -> Service:
     if not place:
         return case.explain(service, "config file is missing", Remedy.disable)
     if how := case.released(service):
-        # Keep the backoff after a release-only order, which may follow a failed move.
-        entry = (
-            msgspec.structs.replace(service, moves_failed=0, move_after=0, move_error="") if service.cmd else service
-        )
+        if not service.cmd:
+            # Keep the backoff after a release-only order, which may follow a failed move.
+            return order_on_config_node(case, service, place, how)
+        entry = msgspec.structs.replace(service, moves_failed=0, move_after=0, move_error="")
         return case.order_as_requested(entry, f"moved to {place}; {how}", node=place)
     if place == service.node:
         if service.cmd:
@@ -263,6 +263,8 @@ def relocate(case: ResourceContext, service: Service) -> Service:
             return msgspec.structs.replace(entry, running_since=math.ceil(case.now))
         return entry
     if case.is_ready(service.node) and not case.matches_incarnation(service):
+        if not service.target:
+            return order_on_config_node(case, service, place)
         return case.order_as_requested(service, f"relocation was interrupted: {service.node} has a new lease")
     return case.explain_no_lease(service) if case.is_released(service.node) else service
 
@@ -270,11 +272,12 @@ def relocate(case: ResourceContext, service: Service) -> Service:
 def order_on_config_node(case: ResourceContext, service: Service, place: str, how: str = "") -> Service:
     """Assign a released guest to the node that now has its config.
 
-    A manual move bypasses rule and capacity checks. If they fail, the guest is kept stopped and placed again from that
-    state.
+    A manual move bypasses rule and capacity checks. If they fail, the guest is placed again, unless it already runs
+    there, for example after a live migration outside HA. Only that node knows, so it gets an `if-idle` order.
     """
     if case.wants_running(service) and (why := case.unfit(place)):
-        return case.order_stop(service, f"config file is on {place}, which {why}", node=place)
+        cause = f"config file is on {place}, which {why}"
+        return case.order(service, State.relocate, cause, node=place, cmd=(RELOCATE, "", IF_IDLE))
     reason = f"config file is on {place}" + (f"; {how}" if how else "")
     return case.order_as_requested(service, reason, node=place)
 

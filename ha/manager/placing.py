@@ -196,7 +196,7 @@ class RoundPlacement:
         """
         found = placed(service)
         config = self._view.configs.get(sid)
-        if not found.target and config is not None and config.node != service.node and service.state not in _IDLE:
+        if config is not None and config.node != service.node and service.state not in _IDLE:
             return Placed(found.node, config.node)
         return found
 

@@ -235,6 +235,8 @@ def _starts_in_place(held: Service, service: Service) -> bool:
     """Return whether a guest that was not running is being started on the node that owns its config."""
     if service.state not in (State.request_start, State.started) or held.uid == service.uid:
         return False
+    if held.state is State.migrate:
+        return not held.cmd and service.node != held.node  # the config was moved by hand
     return held.state is State.stopped or (held.state is State.recovery and not held.target)
 
 

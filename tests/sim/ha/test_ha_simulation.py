@@ -32,6 +32,14 @@ def test_regression_seeds_pass(seed: int) -> None:
     assert simulate(seed).violation == ""
 
 
+@pytest.mark.parametrize(
+    "seed", [pytest.param(103, id="daemon restarts during a migration"), pytest.param(237, id="config is moved twice")]
+)
+def test_manual_moves_with_daemon_restarts(seed: int) -> None:
+    events = plan(Random(f"plan {seed}"), ("move-by-hand", "snatch", "command", "restart-daemon"))
+    assert simulate(seed, events=events).violation == ""
+
+
 def test_seed_is_deterministic() -> None:
     assert simulate(3) == simulate(3)
 

@@ -10,7 +10,7 @@ from ha.leases import FAST, Lease
 from ha.manager import MoveConfig, decide
 from ha.placement.scoring import Demand, Usage
 from ha.rules import Affinity, ResourceAffinity, compile_rules
-from ha.status import AnswerState, LrmStatus, ManagerStatus, Remedy, Result, Service, State
+from ha.status import IF_IDLE, AnswerState, LrmStatus, ManagerStatus, Remedy, Result, Service, State
 from ha.view import Command, Config, Node, View
 from kvorum.ids import NodeName, NodeUid, Sid
 
@@ -160,7 +160,8 @@ def test_guest_manually_moved_to_ineligible_node_is_not_started(state: State) ->
         (small, "n2, which is no longer allowed by the rules"),
     ):
         moved = entry(replace(one, configs={**one.configs, A: replace(one.configs[A], node=N2)}))
-        assert (moved.state, moved.node, why in moved.cause) == (State.request_stop, "n2", True)
+        assert (moved.state, moved.node, why in moved.cause) == (State.relocate, "n2", True)
+        assert moved.cmd[-1] == IF_IDLE
 
 
 def test_locked_guest_is_not_moved() -> None:

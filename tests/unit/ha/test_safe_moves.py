@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 import msgspec
+import pytest
 
 from ha import what_if
 from ha.failover_capacity import check_capacity
@@ -50,6 +51,52 @@ def test_a_running_vm_added_during_maintenance_is_not_stopped():
     first, *rest = orders_while_moves_fail(in_maintenance(view({A: N1}), service_status={}))
     assert first.cmd[-1] == IF_IDLE
     assert {entry.state for entry in rest} == {State.migrate, State.started}
+
+
+def orders_after_a_manual_move(today, *, is_running_there, has_new_lease=False):
+    """Return the entries of a VM whose config was moved from n1 to n2, while every node carries out its orders."""
+    today = replace(today, configs={**today.configs, A: replace(today.configs[A], node=N2)})
+    seen = []
+    for now in range(1000, 1030, 5):
+        status = decide(today, now).status or today.status
+        entry = status.service_status[A]
+        seen.append(entry)
+        node = today.nodes[entry.node]
+        if has_new_lease and entry.node == N2 and node.lease.incarnation == 1:
+            lrm = msgspec.structs.replace(node.lrm, incarnation=2)
+            node = replace(node, lease=replace(node.lease, incarnation=2), lrm=lrm)
+        else:
+            stays = is_running_there and IF_IDLE in entry.cmd
+            result = Result(sid=A, state=entry.state, exit_code=int(stays))
+            results = {entry.uid: result, **node.lrm.results}
+            node = replace(node, lrm=msgspec.structs.replace(node.lrm, results=results))
+        today = replace(today, status=status, status_version=now, nodes={**today.nodes, node.name: node})
+    return seen
+
+
+UNFIT_N2 = {
+    "memory": view({A: N1, B: N2}, sizes={A: 2, B: 3}),
+    "rule": view({A: N1}, NodeAffinity("pinned", frozenset({A}), {N1: 0, N3: 0}, is_strict=True)),
+}
+
+
+@pytest.mark.parametrize("has_new_lease", [False, True])
+@pytest.mark.parametrize("reason", UNFIT_N2)
+def test_a_manual_move_does_not_start_a_guest_where_it_may_not_run(reason, has_new_lease):
+    seen = orders_after_a_manual_move(UNFIT_N2[reason], is_running_there=False, has_new_lease=has_new_lease)
+    assert not [entry for entry in seen if entry.state is State.started]
+    assert seen[-1].target in (N1, N3)
+
+
+def test_a_guest_that_arrived_running_on_a_full_node_is_not_stopped():
+    seen = orders_after_a_manual_move(UNFIT_N2["memory"], is_running_there=True)
+    assert all(entry.state is State.started or IF_IDLE in entry.cmd for entry in seen if entry.node == N2)
+    assert (seen[-1].state, seen[-1].node) == (State.started, N2)
+
+
+def test_a_manual_move_to_a_node_with_room_is_followed():
+    seen = orders_after_a_manual_move(view({A: N1}), is_running_there=False)
+    assert [(entry.state, entry.node) for entry in seen[:2]] == [(State.migrate, N1), (State.started, N2)]
 
 
 def test_a_vm_with_a_local_disk_only_moves_live():
