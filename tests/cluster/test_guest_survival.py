@@ -68,6 +68,20 @@ def test_a_vm_with_io_threads_survives_an_interrupted_backup(site, fault):
     assert_alive(site, pid)
 
 
+@pytest.mark.parametrize("settings", [THREADS, pytest.param({}, marks=soak)], ids=["io threads", "main thread"])
+def test_a_vm_survives_a_backup_that_is_cancelled_during_a_handshake(site, settings):
+    pid = start(site, **settings)
+    upid = slow_backup(site)
+    # A client that has connected and not yet answered the greeting, as a worker that is killed at its start.
+    client = "import socket, time; s = socket.socket(socket.AF_UNIX); s.connect('/run/kvorum/backup/100.nbd')"
+    site.shell(f'python3 -c "{client}; print(s.recv(8).decode(), flush=True); time.sleep(3)" >/run/greeted 2>&1 &')
+    until(lambda: site.shell("cat /run/greeted") == "NBDMAGIC", "the client is greeted")
+    site.client.tasks.cancel(upid)
+    until(site.is_released, "the backup is cleaned up")
+    assert site.back_up()
+    assert_alive(site, pid)
+
+
 @pytest.mark.parametrize("reset", [False, pytest.param(True, marks=soak)])
 def test_disks_of_a_paused_vm_can_change_after_its_memory_was_saved(site, reset):
     pid = start(site, scsi0="local:0,import-from=/srv/shared/images/micro.raw,format=qcow2", **THREADS)

@@ -109,7 +109,7 @@ class KvmBlockJobs(LiveDomains):
     async def abort_block_jobs(self, vmid: Vmid) -> None:
         def end_backup(domain: Any) -> None:
             if _is_in_backup(domain):
-                if nbd.aborts_on_disconnect(domain):
+                if nbd.has_fragile_server(domain):
                     nbd.stop_server(domain)
                 domain.abortJob()
 

@@ -3,12 +3,15 @@
 Before version 9.0, QEMU aborts when a client closes its connection to a disk that is served by an I/O thread. Only
 the server may close it. QEMU is therefore given a copy of the client's socket, which keeps the connection open even if
 the client is killed.
+
+These versions can also hang for good, and the guest with them, if the server is stopped during a client's handshake.
 """
 
 import contextlib
 import json
 import socket
 import tempfile
+import time
 from pathlib import Path
 from typing import Any
 
@@ -19,19 +22,26 @@ from lxml import etree  # type: ignore[import-untyped]
 from kvorum.errors import CommandFailed
 from kvorum.node import RUN
 
+from .domain_xml import vmid_of
+
 SOCKETS = RUN / "backup"
 _FIXED_IN_MAJOR = 9
+# QEMU drops a client that has not finished its handshake after 10 s. Versions without that limit do not hang.
+_HANDSHAKE_S = 15.0
 
 
 def server_socket(vmid: int) -> Path:
     return SOCKETS / f"{vmid}.nbd"
 
 
-def aborts_on_disconnect(domain: Any) -> bool:
-    if etree.fromstring(domain.XMLDesc(0)).find("devices/*/driver[@iothread]") is None:
-        return False
+def has_fragile_server(domain: Any) -> bool:
     # The VM may be older than the installed QEMU.
     return bool(execute(domain, "query-version")["qemu"]["major"] < _FIXED_IN_MAJOR)
+
+
+def aborts_on_disconnect(domain: Any) -> bool:
+    has_io_thread = etree.fromstring(domain.XMLDesc(0)).find("devices/*/driver[@iothread]") is not None
+    return has_io_thread and has_fragile_server(domain)
 
 
 def hold_socket(domain: Any, name: str, descriptor: int) -> None:
@@ -42,8 +52,29 @@ def hold_socket(domain: Any, name: str, descriptor: int) -> None:
 
 def stop_server(domain: Any) -> None:
     """Close all connections from the server's side. Does nothing if the server is not running."""
+    if vmid := vmid_of(domain.name()):
+        _drop_clients(domain, server_socket(vmid))
     with contextlib.suppress(CommandFailed):
         execute(domain, "nbd-server-stop")
+
+
+def _drop_clients(domain: Any, path: Path) -> None:
+    """Keep new clients out, disconnect those that use an export, and wait for those that are in their handshake."""
+    path.unlink(missing_ok=True)
+    if not _has_clients(path):
+        return
+    for export in execute(domain, "query-block-exports"):
+        with contextlib.suppress(CommandFailed):  # it is already being removed
+            execute(domain, "block-export-del", id=export["id"], mode="hard")
+    deadline = time.monotonic() + _HANDSHAKE_S
+    while _has_clients(path) and time.monotonic() < deadline:
+        time.sleep(0.02)
+
+
+def _has_clients(path: Path) -> bool:
+    # Columns 6 and 8 are the state and the path. A listening socket has state 01, which means unconnected.
+    rows = (line.split() for line in Path("/proc/net/unix").read_text(errors="replace").splitlines())
+    return any(row[7:] == [str(path)] and row[5] != "01" for row in rows)
 
 
 def activate_disks(domain: Any) -> None:
