@@ -196,7 +196,9 @@ class RoundPlacement:
         """
         found = placed(service)
         config = self._view.configs.get(sid)
-        if config is not None and config.node != service.node and service.state not in _IDLE:
+        # The target of a release-only order is merely where the config was last seen.
+        is_sent = bool(found.target) and (service.state is not State.migrate or bool(service.cmd))
+        if not is_sent and config is not None and config.node != service.node and service.state not in _IDLE:
             return Placed(found.node, config.node)
         return found
 

@@ -27,7 +27,7 @@ def test_no_guest_runs_twice_and_cluster_settles(first: int) -> None:
     assert sum(outcome.fences for outcome in outcomes) > 0
 
 
-@pytest.mark.parametrize("seed", [497, 757, 1025, 1508, 2646, 2743, 3726, 5360, 5408, 5809, 6037, 7312])
+@pytest.mark.parametrize("seed", [497, 757, 1025, 1508, 2646, 2743, 3726, 5360, 5408, 5809, 6037, 6220, 7312])
 def test_regression_seeds_pass(seed: int) -> None:
     assert simulate(seed).violation == ""
 
