@@ -214,7 +214,7 @@ def test_expired_lease_kills_and_records_cause(files: Path, guest: subprocess.Po
     assert guest.wait(5) == -9
     paused, killed = (record for record in scene.box.records if record.kind in ("paused", "killed"))
     assert "no renewal was acknowledged for 3.5 s" in paused.cause
-    assert killed.age_s["store"] > FAST.kill_after_s
+    assert killed.age_s["store"] >= FAST.kill_after_s  # the record is rounded
     assert [renewal.failure for renewal in killed.renewals] == ["no_quorum: no quorum: missing n2"]
     assert (killed.guests, killed.profile, killed.watchdog) == ((SID,), "fast", "a fake")
 
