@@ -58,11 +58,14 @@ async def run(
     ok_codes: Collection[int] = (0,),
     remedy: str = "",
     admit: Callable[[int], Awaitable[None]] | None = None,
+    leaves_daemons: bool = False,
 ) -> Completed:
     """Run a command to completion. `input` is bytes or an open file for stdin, and `env` extends the environment.
 
     `admit` is called with the PID of the command's parent, for example to move it into a cgroup. The command starts
     only if `admit` returns normally. It then cannot take input, and its exit status shows only success or failure.
+
+    With `leaves_daemons`, the output is discarded, because a daemon may never close the pipes that it inherits.
 
     Raises CommandFailed if the command cannot start or its exit status is not in `ok_codes`, and Timeout if it is
     killed after `timeout_s` seconds.
@@ -71,7 +74,10 @@ async def run(
     log.debug("run: %s", shlex.join(command))
     assert admit is None or input is None
     first, fed = (command, input) if admit is None else (_GATE, b"".join(os.fsencode(word) + b"\0" for word in command))
-    starting = asyncio.create_subprocess_exec(*first, **_subprocess_options(fed, env, cwd))
+    options = _subprocess_options(fed, env, cwd)
+    if leaves_daemons:
+        options |= {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
+    starting = asyncio.create_subprocess_exec(*first, **options)
     try:
         process = await _started(asyncio.ensure_future(starting))
     except OSError as error:
@@ -88,7 +94,7 @@ async def run(
         await asyncio.shield(_kill_and_reap(process))
         raise
     assert process.returncode is not None
-    return _checked(Completed(command, process.returncode, stdout, stderr), ok_codes, remedy)
+    return _checked(Completed(command, process.returncode, stdout or b"", stderr or b""), ok_codes, remedy)
 
 
 async def run_long(

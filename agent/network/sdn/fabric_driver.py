@@ -105,7 +105,7 @@ async def _restart(active: Collection[Member], config: str, stale: Collection[tu
         await run(["systemctl", "enable", "frr.service"], timeout_s=systemd.JOB_TIMEOUT_S)
         await systemd.control("frr", "restart")
     else:
-        await run([_INIT_SCRIPT, "restart"], timeout_s=systemd.JOB_TIMEOUT_S)
+        await run([_INIT_SCRIPT, "restart"], timeout_s=systemd.JOB_TIMEOUT_S, leaves_daemons=True)
 
 
 async def restore_links(active: Collection[Member]) -> None:

@@ -1,6 +1,8 @@
 """Running external commands with timeouts and cancellation."""
 
 import asyncio
+import os
+import signal
 import time
 from pathlib import Path
 from typing import Any
@@ -81,6 +83,13 @@ async def test_timeout_kills_process_and_children(tmp_path: Path) -> None:
     with pytest.raises(Timeout):
         run_blocking(["sh", "-c", LONG_WITH_HELPER, str(tmp_path / "pid2")], timeout_s=0.5)
     assert await all_gone(await helper_pid(tmp_path / "pid2"))
+
+
+async def test_a_daemon_that_keeps_its_output_open_is_not_awaited(tmp_path: Path) -> None:
+    script = 'sleep 60 & echo $! >"$0"; exit 3'
+    done = await run(["sh", "-c", script, tmp_path / "pid"], timeout_s=30, ok_codes=(3,), leaves_daemons=True)
+    os.kill(int((tmp_path / "pid").read_text()), signal.SIGKILL)
+    assert (done.returncode, done.text) == (3, "")
 
 
 async def test_cancel_kills_process_and_children(tmp_path: Path) -> None:
