@@ -4,7 +4,7 @@ Before version 9.0, QEMU aborts when a client closes its connection to a disk th
 the server may close it. QEMU is therefore given a copy of the client's socket, which keeps the connection open even if
 the client is killed.
 
-These versions can also hang for good, and the guest with them, if the server is stopped during a client's handshake.
+These versions can also hang permanently, which freezes the guest, if the server is stopped during a client's handshake.
 """
 
 import contextlib
