@@ -161,8 +161,9 @@ def test_a_replicated_container_rolls_back_and_migrates(nodes):
         n1.finish(container.migrate.post(target="n2", restart=1))
         assert guests.boot_id(n2, 501)
         assert n2.run(f"cat {root}/file").split() == ["old", "more"]
-        values = n2.run("zfs get -Hpo value refquota,acltype,xattr tank/subvol-501-disk-0").split()
-        assert values == [str(48 << 20), "posix", "sa"]
+        values = n2.run("zfs get -Hpo value -s local refquota,acltype,xattr tank/subvol-501-disk-0").split()
+        # OpenZFS 2.3 prints `sa` as `on`. That is also its default, which `-s local` leaves out.
+        assert values in ([str(48 << 20), "posix", xattr] for xattr in ("sa", "on"))
         replicate(n2, job)
         assert datasets(n1, 501) == datasets(n2, 501) == ["subvol-501-disk-0"]
 
