@@ -1,6 +1,7 @@
 """Hosts with Ceph's packages, and what the tests on them share. Emulation is slow, so every step is logged."""
 
 import hashlib
+import json
 import random
 import time
 from contextlib import contextmanager
@@ -118,6 +119,13 @@ def osds(host):
     """Return the OSDs by node and disk, such as `n1:vdb`."""
     (root,) = (one for one in host.node.ceph.osd.get()["root"]["children"] if one["name"] == "default")
     return {f"{osd['host']}:{osd.get('devices')}": osd for node in root["children"] for osd in node["children"]}
+
+
+def crash_reports(hosts):
+    """Return the daemon of each crash report, by the report's ID."""
+    find = "find /var/lib/ceph/crash -name meta"
+    reports = [json.loads(host.run(f"cat {path}")) for host in hosts for path in host.run(find).split()]
+    return {one["crash_id"]: one["entity_name"] for one in reports}
 
 
 def start_vm(host):

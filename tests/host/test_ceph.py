@@ -1,5 +1,6 @@
 """Ceph on one host: ceph-volume, encryption, DB devices, the units and the kernel's CephFS client."""
 
+import json
 import subprocess
 
 import pytest
@@ -42,13 +43,21 @@ def test_a_failed_encrypted_disk_is_replaced_and_survives_a_reboot(host):
         assert host.node.ceph.osd(number).metadata.get()["osd"]["encrypted"] == 1
         ceph.assert_data_is_intact(host)
         guests.delete(host, ceph.VM)
+        # An OSD aborts when its disk fails.
+        crashes = ceph.crash_reports([host])
+        assert set(crashes.values()) == {f"osd.{number}"}
 
         host.reboot()
         ceph.note("rebooted")
         summary = ceph.summary_until(host, lambda one: one["osds_up"] == 3 and not one["recovery"], "the OSDs")
         assert not [one for one in summary["warnings"] if one["code"].startswith("MGR_")]
-        assert host.run("find /var/lib/ceph/crash -name meta") == ""
-        host.run("runuser -u ceph -- test -w /var/lib/ceph/crash/posted")
+        assert ceph.crash_reports([host]) == crashes
+
+        # At boot, ceph-crash can try to post before the manager runs. It then waits ten minutes.
+        host.run("systemctl restart ceph-crash")
+        wait_for(lambda: set(host.run("ls /var/lib/ceph/crash/posted").split()) == set(crashes), "the posted reports")
+        assert {one["crash_id"] for one in json.loads(host.run("ceph crash ls --format json"))} == set(crashes)
+        host.run("ceph crash archive-all")
 
 
 def test_db_device_removal_and_file_system(host):

@@ -1,13 +1,12 @@
 """The manual's way from the empty disks of three hosts to an HA VM on Ceph, and what that VM then survives."""
 
 import itertools
-import json
 import time
 
 import pytest
 
 from host import ceph, guests
-from host.ceph import VM, kvorum, note
+from host.ceph import VM, crash_reports, kvorum, note
 from host.machine import wait_for
 
 pytestmark = pytest.mark.timeout(10800)
@@ -48,13 +47,6 @@ def hosts():
 def owner(hosts, asked):
     (name,) = (row["node"] for row in asked.api.cluster.resources.get(type="vm") if row["vmid"] == VM)
     return next(host for host in hosts if host.name == name)
-
-
-def crash_reports(hosts):
-    """Return the daemon of each crash report, by the report's ID."""
-    find = "find /var/lib/ceph/crash -name meta"
-    reports = [json.loads(host.run(f"cat {path}")) for host in hosts for path in host.run(find).split()]
-    return {one["crash_id"]: one["entity_name"] for one in reports}
 
 
 def test_power_loss(hosts):
