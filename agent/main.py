@@ -33,6 +33,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     os.umask(0o022)
     # Must be set before gRPC is imported, or it logs every rejected handshake.
     os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
+    # PAM modules fork helpers. gRPC's fork handlers can abort those, and PAM then rejects a correct password.
+    os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
     require_tls_1_3()
     present, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     enough = FILES_MAX if most == resource.RLIM_INFINITY else min(most, FILES_MAX)
