@@ -42,13 +42,17 @@ KVM_HARDWARE = ("-cpu", "qemu64,+svm,+npt,+ssse3,+sse4.1,+sse4.2,+popcnt,+aes,+p
 
 
 def wait_for(check, what, timeout_s=TIMEOUT_S):
-    """Poll until `check` returns a true value, and return it. Connection and API errors count as false."""
+    """Poll until `check` returns a true value, and return it.
+
+    Connection and API errors count as false. A refused password fails at once, because a retry would hide it.
+    """
     deadline = time.monotonic() + timeout_s
     while True:
         try:
             if last := check():
                 return last
         except (OSError, ResourceException, AuthenticationError) as error:
+            assert not (isinstance(error, AuthenticationError) and str(error).endswith("code: 401")), error
             last = error
         assert time.monotonic() < deadline, f"timed out waiting for {what}: {last!r}"
         time.sleep(3)
