@@ -134,7 +134,6 @@ class SimHost:
     # Cut the power for this long as soon as a new lease is acquired.
     crash_after_acquire_s: float = 0.0
     bad_starts: set[str] = field(default_factory=set)
-    # Guests with an outgoing migration in the agent's records.
     # The callers that wait for each running migration.
     migrating: dict[str, list[Callable[[str], None]]] = field(default_factory=dict)
     # Generator for the store's renewal timing hints; None disables hints.
