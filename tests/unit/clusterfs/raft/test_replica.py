@@ -285,12 +285,15 @@ def test_crash_between_snapshot_and_compaction_loses_nothing(cluster: Cluster, m
     cluster.settled([f"e{number}" for number in range(120)])
 
 
-def test_missing_log_or_bad_snapshot_is_refused(cluster: Cluster) -> None:
+def test_missing_log_or_bad_snapshot_is_refused(cluster: Cluster, caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level("INFO", "clusterfs.raft")
     cluster.with_options(compact_entries=50, keep_entries=0)
     (uid,) = cluster.found(1)
     for number in range(80):
         cluster.replicas[uid].propose(f"e{number}".encode(), deadline_s=5)
-    until((cluster.directory / uid / "snapshot").exists)
+    # The snapshot is needed only once the compaction is on disk, which the next write ensures.
+    until(lambda: f"{uid}: snapshot at" in caplog.text)
+    cluster.replicas[uid].propose(b"last", deadline_s=5)
     cluster.crash(uid)
     directory = cluster.directory / uid
     (log,) = directory.glob("log-*")
