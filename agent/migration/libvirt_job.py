@@ -16,6 +16,7 @@ from typing import Any, TypeVar
 import libvirt
 from lxml import etree  # type: ignore[import-untyped]
 
+from agent.hypervisors.kvm import nbd
 from agent.hypervisors.kvm.connection import Connection, LibvirtConnection
 from agent.hypervisors.kvm.domain_xml import domain_name
 from agent.migration import domain_log, relays, tunnel
@@ -135,7 +136,7 @@ async def migrate(
     uri = tunnel.destination_uri(destination.tunnel)
     loop = asyncio.get_running_loop()
     started = loop.time()
-    watcher = _Watcher(link, vmid, memory_bytes, on_progress, options.downtime_ms)
+    watcher = _Watcher(link, vmid, memory_bytes, on_progress, options)
     log_path = domain_log.log_path(vmid)
     position = domain_log.end_position(log_path)
 
@@ -199,6 +200,19 @@ async def abort(link: LibvirtConnection, vmid: Vmid) -> bool:
     except (NotFound, Refused):
         return False
     return True
+
+
+async def abort_if_failed(link: LibvirtConnection, vmid: Vmid) -> None:
+    """Abort the guest's migration job if one of its disk mirrors has failed.
+
+    libvirt overlooks a mirror that fails while it cleans up another, and waits for it forever. An abort ends that wait.
+    """
+    jobs = await link.call(
+        lambda c: nbd.execute(_lookup(c, vmid), "query-jobs"), subject=f"guest {vmid}", is_idempotent=True
+    )
+    if any(job["type"] == "mirror" and "error" in job for job in jobs):
+        log.warning("guest %s: a disk mirror has failed, aborting the migration", vmid)
+        await abort(link, vmid)
 
 
 async def has_job(link: LibvirtConnection, vmid: Vmid) -> bool:
@@ -272,10 +286,11 @@ class _Watcher:
         vmid: Vmid,
         memory_bytes: int,
         on_progress: Callable[[Progress], None],
-        downtime_ms: int,
+        options: JobOptions,
     ) -> None:
-        self._configured_ms = downtime_ms
-        self._downtime_ms = downtime_limit_ms(downtime_ms, 0)
+        self._configured_ms = options.downtime_ms
+        self._downtime_ms = downtime_limit_ms(options.downtime_ms, 0)
+        self._has_mirrors = bool(options.copied)
         self._link = link
         self._vmid = vmid
         self._memory_bytes = memory_bytes
@@ -292,6 +307,8 @@ class _Watcher:
                 if seen != self.last:
                     self.last = seen
                     self._on_progress(seen)
+                elif self._has_mirrors:
+                    await abort_if_failed(self._link, self._vmid)
 
     def _ask(self, connection: Connection) -> dict[str, Any]:
         domain = _lookup(connection, self._vmid)

@@ -54,8 +54,11 @@ async def _settle(context: SourceContext, departure: OutgoingMigration) -> None:
     remove_sockets(departure.migration_id)
     target = context.target(NodeName(departure.target))
     owner, file = await _owner(context, departure)
+    if owner is Owner.unknown:
+        return
     # libvirt may outlive the agent's task and still complete or roll back the transfer.
-    if owner is Owner.unknown or await context.mover.has_job(Vmid(departure.vmid)):
+    if await context.mover.has_job(Vmid(departure.vmid)):
+        await context.mover.abort_if_failed(Vmid(departure.vmid))
         return
     driver = context.host.drivers[GuestKind(departure.kind)]
     is_logged = (

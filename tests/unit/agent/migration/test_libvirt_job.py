@@ -1,6 +1,7 @@
 """The libvirt migration job: flags, parameters, progress and late cancellation."""
 
 import asyncio
+import json
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -16,6 +17,7 @@ from agent.migration.libvirt_job import (
     JobOptions,
     Progress,
     RelaySockets,
+    Statistics,
     _flags,
     _parameters,
     is_safe_on_shared,
@@ -23,7 +25,7 @@ from agent.migration.libvirt_job import (
     progress_of,
     with_paths,
 )
-from kvorum.errors import Locked, Refused, Unreachable
+from kvorum.errors import CommandFailed, Locked, Refused, Unreachable
 from kvorum.ids import NodeUid, Vmid
 
 XML = """\
@@ -150,3 +152,41 @@ async def test_job_is_aborted_before_connection_loss_is_reported() -> None:
     with pytest.raises(Unreachable):
         await migrate(Link(), Vmid(100), THERE, JobOptions())  # type: ignore[arg-type]
     assert not jobs
+
+
+@pytest.mark.parametrize(
+    ("job", "is_aborted"),
+    [
+        ({"type": "mirror", "status": "concluded", "error": "Input/output error"}, True),
+        ({"type": "mirror", "status": "concluded"}, False),
+        ({"type": "mirror", "status": "running"}, False),
+        ({"type": "backup", "status": "concluded", "error": "Input/output error"}, False),
+    ],
+)
+async def test_stalled_job_is_aborted_only_if_a_mirror_has_failed(monkeypatch, job, is_aborted) -> None:
+    """libvirt overlooks a mirror that fails while it cleans up another, and waits for it until an abort."""
+    aborted = asyncio.Event()
+    monkeypatch.setattr("libvirt_qemu.qemuMonitorCommand", lambda *_: json.dumps({"return": [job]}))
+    domain = SimpleNamespace(
+        XMLDesc=lambda _: XML,
+        maxMemory=lambda: 1024,
+        state=lambda: [libvirt.VIR_DOMAIN_RUNNING],
+        jobStats=lambda: {"disk_total": MIB, "disk_remaining": 1},
+        abortJob=aborted.set,
+    )
+    polls = []
+
+    class Link:
+        async def call(self, work: Any, *, is_long: bool = False, **_: Any) -> Any:
+            if not is_long:
+                polls.append(work)
+                return work(SimpleNamespace(lookupByName=lambda _: domain))
+            while len(polls) < 6:
+                await asyncio.sleep(POLL_S / 5)
+            if aborted.is_set():
+                raise CommandFailed("Lost connection to destination host")
+            return None
+
+    migrating = migrate(Link(), Vmid(100), THERE, JobOptions(copied=["sda", "sdb"]))
+    (result,) = await asyncio.gather(migrating, return_exceptions=True)
+    assert isinstance(result, CommandFailed if is_aborted else Statistics)

@@ -146,6 +146,15 @@ async def test_recovery_waits_for_libvirt_to_finish_its_job(tmp_path):
     assert world.source.states == world.target.states == {VMID: RunState.paused}
 
 
+async def test_recovery_aborts_a_job_whose_mirror_has_failed(tmp_path):
+    world = World(tmp_path)
+    await crash_at(world, tmp_path, world, "finish")
+    world.is_job_active = True
+    world.has_failed_mirror = True
+    await recover_outgoing(world.outgoing)
+    assert not world.is_job_active
+
+
 @pytest.mark.parametrize("after", [False, True])
 @pytest.mark.parametrize("call", ["move", "resume"])
 async def test_the_target_finishes_alone_after_both_agents_die(tmp_path, call, after):
