@@ -239,7 +239,7 @@ async def move_live(
     departure = msgspec.structs.replace(departure, log_position=context.mover.log_position(file.vmid))
     context.busy.add(departure.migration_id)
     try:
-        handle.undo(lambda: roll_back_migration(context, target, departure))
+        handle.undo(lambda: roll_back_migration(context, target, departure, locked_file=file))
         require_marks(file.vmid, spec.target, has_marks=prepared.has_marks)
         await require_support(context.host, spec, offers, prepared)
         require_nic_support(
@@ -302,8 +302,7 @@ async def _complete_replica(
     try:
         await replica.send_final(departure.migration_id)
     except (KvorumError, OSError) as error:
-        await roll_back_migration(context, context.target(NodeName(departure.target)), departure)
-        await unlock(context.host, file)
+        await roll_back_migration(context, context.target(NodeName(departure.target)), departure, locked_file=file)
         await start_now(context.host, handle, await context.host.own(file.vmid))
         raise CommandFailed(
             f"cannot send the last disk changes, so guest {file.vmid} restarts on {file.node}: {error}"
@@ -535,10 +534,13 @@ async def probe_target(target: TargetAgent, migration_id: str) -> CopyState:
         return CopyState.unknown
 
 
-async def roll_back_migration(context: SourceContext, target: TargetAgent, departure: OutgoingMigration) -> None:
+async def roll_back_migration(
+    context: SourceContext, target: TargetAgent, departure: OutgoingMigration, *, locked_file: GuestFile | None = None
+) -> None:
     """Roll back an incomplete migration: clean up the target and resume the guest here.
 
     An unreachable target keeps a copy that cannot run, and removes it once it sees that the lock is gone.
+    `locked_file` is unlocked before the record is removed, so that recovery takes over if the store is unavailable.
     """
     try:
         async with asyncio.timeout(ABORT_LIMIT_S):
@@ -546,6 +548,8 @@ async def roll_back_migration(context: SourceContext, target: TargetAgent, depar
     except (KvorumError, TimeoutError) as error:
         log.warning("migration %s: cannot abort on the target: %s", departure.migration_id, error)
     await resume_on_source(context, Vmid(departure.vmid), GuestKind(departure.kind))
+    if locked_file is not None:
+        await unlock(context.host, locked_file)
     context.records.remove(departure)
 
 

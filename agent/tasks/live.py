@@ -7,12 +7,17 @@ from collections.abc import Callable
 
 import msgspec
 
+from kvorum.errors import NoQuorum, OutcomeUnknown, Unreachable
+
 from .files import MAX_LINE_CHARACTERS, MAX_LOG_BYTES, MAX_LOG_LINES, TaskFiles
 from .record import TaskRecord, TaskState, Undo, UndoStep, Waiting, last_line, utf8_safe, waiting_line
 
 log = logging.getLogger(__name__)
 
 UNDO_TIMEOUT_S = 60.0
+# How long a rollback retries its steps, in total. Long enough for a restart of the store or an election.
+_STORE_WAIT_S = 10.0
+_RETRY_S = 0.25
 LOG_IS_FULL = "the log is full: further output is discarded"
 
 
@@ -95,11 +100,12 @@ class LiveTask:
 
         Steps registered with `leave` stay in the record, which keeps them only if the task was interrupted.
         """
+        retry_until_s = time.monotonic() + _STORE_WAIT_S
         while self._undo:
             callback, step = self._undo.pop()
             try:
                 async with asyncio.timeout(UNDO_TIMEOUT_S):
-                    await callback()
+                    await _retrying(callback, retry_until_s)
             except Exception as error:  # the remaining undo steps must still run
                 log.warning("task %s: undo of %s failed: %s", self.record.upid, step or callback, error)
                 self.append_log(f"cannot undo {step or 'a step'}: {str(error) or type(error).__name__}")
@@ -133,3 +139,15 @@ class LiveTask:
         self.record = msgspec.structs.replace(self.record, undo=steps)
         self._files.save(self.record)
         self._changed(self.record)
+
+
+async def _retrying(callback: Undo, until_s: float) -> None:
+    """Run an undo step, and repeat it after transient errors: the outage that failed the task may not be over yet."""
+    while True:
+        try:
+            await callback()
+            return
+        except (NoQuorum, OutcomeUnknown, Unreachable):
+            if time.monotonic() >= until_s:
+                raise
+        await asyncio.sleep(_RETRY_S)

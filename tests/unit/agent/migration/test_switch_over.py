@@ -146,6 +146,27 @@ async def test_recovery_waits_for_libvirt_to_finish_its_job(tmp_path):
     assert world.source.states == world.target.states == {VMID: RunState.paused}
 
 
+async def test_recovery_unlocks_a_guest_whose_rollback_had_no_store(tmp_path, monkeypatch):
+    monkeypatch.setattr("agent.tasks.live._STORE_WAIT_S", 0)
+    world = World(tmp_path)
+
+    async def no_store(*_, **__):
+        raise Unreachable("the config store of this node is starting")
+
+    with monkeypatch.context() as patch:
+
+        async def carry():
+            patch.setattr(world.store, "get", no_store)
+            raise Refused("the copy failed")
+
+        world.carry = carry
+        assert (await run(world, tmp_path))[0] is TaskState.failed
+    assert "lock: migrate" in world.store.text(HERE)
+    await recover_outgoing(world.outgoing)
+    assert world.store.text(HERE) == SHARED
+    assert world.is_at_source() and world.is_clean()
+
+
 async def test_recovery_aborts_a_job_whose_mirror_has_failed(tmp_path):
     world = World(tmp_path)
     await crash_at(world, tmp_path, world, "finish")

@@ -11,7 +11,7 @@ from agent.tasks import RetentionLimits, TaskHandle, TaskRecord, TaskRunner, Tas
 from agent.tasks.files import MAX_LOG_LINES
 from agent.tasks.live import LOG_IS_FULL
 from agent.tasks.record import AGENT_RESTART
-from kvorum.errors import InvalidInput, NotFound, Refused, Timeout
+from kvorum.errors import InvalidInput, NoQuorum, NotFound, Refused, Timeout, Unreachable
 
 
 async def ends_well(handle: TaskHandle) -> None:
@@ -70,6 +70,40 @@ async def test_failure_undoes_in_reverse_order_even_when_a_step_fails(tmp_path: 
     await runner.wait(upid, timeout_s=5)
     assert undone == ["c", "b", "a"]
     assert any("disk is gone" in line for line in await log_of(runner, upid))
+
+
+async def test_undo_waits_for_a_store_that_restarts(tmp_path: Path) -> None:
+    errors = [NoQuorum("no leader"), Unreachable("the config store of this node is starting")]
+    undone = []
+
+    async def unlock() -> None:
+        if errors:
+            raise errors.pop()
+        undone.append("lock")
+
+    async def body(handle: TaskHandle) -> None:
+        handle.undo(unlock)
+        raise Refused("no")
+
+    runner = TaskRunner("n1", tmp_path)
+    await runner.wait(runner.start("qmigrate", "100", "root@pam", body), timeout_s=5)
+    assert undone == ["lock"]
+
+
+async def test_undo_gives_up_on_a_store_that_stays_away(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("agent.tasks.live._STORE_WAIT_S", 0.1)
+
+    async def unlock() -> None:
+        raise NoQuorum("no leader")
+
+    async def body(handle: TaskHandle) -> None:
+        handle.undo(unlock)
+        raise Refused("no")
+
+    runner = TaskRunner("n1", tmp_path)
+    upid = runner.start("qmigrate", "100", "root@pam", body)
+    await runner.wait(upid, timeout_s=5)
+    assert any(line.startswith("cannot undo a step: no leader") for line in await log_of(runner, upid))
 
 
 async def test_cancel_rolls_back(tmp_path: Path) -> None:
