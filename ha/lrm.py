@@ -38,6 +38,8 @@ RETRY_FIRST_S = 1.0
 RETRY_MAX_S = 60.0
 # Time for a migration to stop its source before the LRM kills the remaining processes.
 RELEASE_GRACE_S = 10.0
+# Time for the agents to finish or roll back a live migration whose task has failed.
+MIGRATION_RECOVERY_S = 30.0
 DEFAULT_STOP_S = STOP_S
 # How long a node that is shutting down waits for the manager before stopping its guests itself.
 FREEZE_GRACE_S = 10.0
@@ -158,6 +160,8 @@ class LocalView:
     uid: str = ""
     # Guests running here whose config is on another node and has no migration lock.
     strays: frozenset[str] = frozenset()
+    # Local guests with a migration order whose config has a migration mark, so the target may have their memory.
+    in_transfer: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -460,7 +464,7 @@ def _migrate(memory: LrmState, view: LocalView, sid: Sid, order: Service, now: f
     if not _matches_lease(view, order) or _has_failed(memory, view, order):
         return memory, None
     if attempt.failures:
-        return _answer(memory, sid, order, 1, attempt.cause), None
+        return _report_failed_migration(memory, view, sid, order, now), None
     if attempt.started_at is not None:
         # The agent reported success. Either the config move has not replicated yet, or the file was moved back.
         if now - attempt.started_at >= RELEASE_GRACE_S:
@@ -471,6 +475,16 @@ def _migrate(memory: LrmState, view: LocalView, sid: Sid, order: Service, now: f
     if not _may_begin(view, sid, order, now):
         return memory, None
     return memory, Migrate(sid, order.uid, order.target)
+
+
+def _report_failed_migration(memory: LrmState, view: LocalView, sid: Sid, order: Service, now: float) -> LrmState:
+    """Report a failed migration, unless the agents' recovery may still complete it: a restart would lose the memory."""
+    attempt = memory.attempts[order.uid]
+    is_target_up = view.status.node_status.get(order.target) in (NodeState.online, NodeState.maintenance)
+    if sid in view.in_transfer and is_target_up and now < attempt.next_at + MIGRATION_RECOVERY_S:
+        return memory
+    may_have_left = sid in view.in_transfer and sid not in view.running
+    return _answer(memory, sid, order, CONFIG_RETURNED if may_have_left else 1, attempt.cause)
 
 
 def _keep_running(

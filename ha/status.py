@@ -41,7 +41,7 @@ class State(StrEnum):
 RELEASING_STATES = frozenset({State.request_stop, State.stopped, State.migrate, State.relocate})
 
 
-# Migration exit code: the guest moved, but its config is back on the source.
+# Migration exit code: the guest may be on the target, but its config is on the source.
 CONFIG_RETURNED = 2
 
 # Last element of a relocation's `cmd` that moves the guest only if it is not running.

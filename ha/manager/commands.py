@@ -269,7 +269,8 @@ def _settle_answer(id_: str, answer: Answer, services: Mapping[str, Service], vi
     if service is not None and service.command == id_ and service.state is not State.stopped:
         return answer
     if answer.node:
-        is_done = service is not None and service.node == answer.node
+        is_releasing = service is not None and service.state is State.migrate and not service.cmd
+        is_done = service is not None and service.node == answer.node and not is_releasing
     else:
         is_done = service is None or service.state is State.stopped
     cause = service.cause if service is not None else f"{answer.sid} is no longer an HA resource"

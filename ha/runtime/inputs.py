@@ -36,7 +36,7 @@ from ha.status import (
     parse_lrm_status,
     parse_manager_status,
 )
-from ha.view import Command, Config, Node, View, config_path
+from ha.view import MIGRATION_MARK, Command, Config, Node, View, config_path
 from kvorum.config import GuestConfig, parse_properties
 from kvorum.config.startup import Startup, parse_startup
 from kvorum.errors import ConfigError, InvalidInput, KvorumError, Refused
@@ -335,10 +335,12 @@ async def local_view(
     processes = await run_detached(_scan_processes, registered, tuple(before))
     configs = parsed.paths(reading).guests_on(identity.node_name)
     running = frozenset(found.sid for found in processes)
+    status = _manager_status(reading, parsed)
+    leaving = (sid for sid in configs if (order := status.service_status.get(sid)) and order.state is State.migrate)
     view = lrm.LocalView(
         node=identity.node_name,
         lease=files.lease(identity.uid),
-        status=_manager_status(reading, parsed),
+        status=status,
         resources=_resources(reading, parsed),
         configs=configs,
         running=running,
@@ -351,8 +353,16 @@ async def local_view(
         startups=_own_startups(reading, parsed, identity.node_name) if shutdown is not None else {},
         uid=identity.uid,
         strays=_strays(reading, parsed, running - configs),
+        in_transfer=frozenset(sid for sid in leaving if _has_mark(reading, config_path(sid, identity.node_name))),
     )
     return view, processes
+
+
+def _has_mark(reading: StoreSnapshot, path: str) -> bool:
+    try:
+        return MIGRATION_MARK in GuestConfig.parse(reading.files[path].content)
+    except KvorumError:
+        return False
 
 
 def _strays(reading: StoreSnapshot, parsed: ParseCache, not_ours: frozenset[str]) -> frozenset[str]:

@@ -11,6 +11,7 @@ import re
 import shutil
 import subprocess
 import sys
+import time
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -252,3 +253,36 @@ def test_target_loses_power(lab, client, cases):
     lab.node("n2").start()
     lab.node("n2").wait_ready(["libvirtd", "agent"])
     verify(lab, client, cases, is_target_off=True)
+
+
+def test_ha_waits_for_the_recovery_of_an_interrupted_migration(lab, client):
+    """The VM is paused on the target when both agents stop. A restart by HA would lose its memory."""
+    source, target = lab.nodes[:2]
+    cases = create(lab, client, ["released"])
+    sids = [f"vm:{case.vmid}" for case in cases]
+
+    def is_started_on(node):
+        path = lab.node("n3").path("/etc/kvorum/ha/manager_status")
+        orders = json.loads(path.read_text())["service_status"] if path.exists() else {}
+        return all(sid in orders and orders[sid].get("running") and orders[sid]["node"] == node.name for sid in sids)
+
+    for sid in sids:
+        client.ha.add(sid)
+    until(lambda: is_started_on(source), "HA to manage the guests")
+    breakpoints = source.path("/run/breakpoints")
+    breakpoints.mkdir(exist_ok=True)
+    for case, sid in zip(cases, sids, strict=True):
+        (breakpoints / f"{case.vmid}.{case.step}").touch()
+        client.ha.migrate(sid, target.name)
+        until((breakpoints / f"{case.vmid}.reached").exists, str(case))
+    target.stop_unit("agent")
+    source.kill_unit("agent")
+    release(lab)
+    source.wait_ready(["agent"])
+    # Long enough for two failed starts and a relocation.
+    time.sleep(5)
+    target.start_unit("agent")
+    verify(lab, client, cases)
+    until(lambda: is_started_on(target), "HA to follow the guests")
+    for sid in sids:
+        client.ha.remove(sid)

@@ -300,6 +300,26 @@ def test_migration_is_tried_once_and_failure_is_reported() -> None:
     assert _step(_leaving(written=steps.status), 999.0)[1].actions == (), "nor after a restart of the daemon"
 
 
+@pytest.mark.parametrize(
+    ("target", "now", "more", "code"),
+    [
+        pytest.param(NodeState.online, 60.0, {}, None, id="recovery may finish it"),
+        pytest.param(NodeState.online, 60.0, {"running": {SID}}, None, id="the source may still exit"),
+        pytest.param(NodeState.online, 60.0, {"configs": set(), "in_transfer": set()}, 0, id="finished"),
+        pytest.param(NodeState.online, 60.0, {"running": {SID}, "in_transfer": set()}, 1, id="rolled back"),
+        pytest.param(NodeState.online, 90.0, {}, CONFIG_RETURNED, id="timed out"),
+        pytest.param(NodeState.online, 90.0, {"running": {SID}}, 1, id="stale mark"),
+        pytest.param(NodeState.unknown, 60.0, {}, CONFIG_RETURNED, id="the target is down"),
+    ],
+)
+def test_interrupted_migration_waits_for_recovery(target, now, more, code) -> None:
+    memory, _ = _step(_leaving())
+    memory = finish(memory, ActionResult(SID, "o1", is_start=True, cause="the agent restarted"), 51.0)
+    status = ManagerStatus(service_status=_leaving().status.service_status, node_status={"n2": target})
+    _, steps = _step(_leaving(**{"status": status, "running": set(), "in_transfer": {SID}, **more}), now, memory)
+    assert (steps.actions, _code(steps)) == ((), code)
+
+
 def test_migration_success_is_reported_after_config_moves() -> None:
     memory, _ = _step(_leaving())
     memory = finish(memory, ActionResult(SID, "o1", is_start=True), 51.0)

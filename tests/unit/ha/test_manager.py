@@ -278,6 +278,15 @@ def test_returned_config_needs_target_release_first() -> None:
     assert (entry.state, entry.node, entry.carried_to) == (State.started, "n1", "")
 
 
+def test_command_is_not_done_while_the_target_only_has_to_release_the_guest() -> None:
+    view = _view(_service(State.started))
+    status = decide(replace(view, commands=(Command("a", 5, "migrate vm:100 n2"),)), 1000.0).status
+    entry = status.service_status[SID]
+    source = _answered(_node("n1"), CONFIG_RETURNED, uid=entry.uid, cause="interrupted", state=State.migrate)
+    answer = decide(replace(_view(entry, source), status=status), 1001.0).status.answers["a"]
+    assert answer.state == "failed" and answer.cause.startswith("interrupted")
+
+
 def test_config_returned_after_source_release_needs_target_release() -> None:
     entry = _carried(_view(_service(State.started)))
     source = _answered(_node("n1"), 0, uid=entry.uid, state=State.migrate)

@@ -1,5 +1,6 @@
 """A round's inputs: cached store files, parsed once per version."""
 
+import json
 import math
 import random
 from collections.abc import Iterable
@@ -86,6 +87,20 @@ async def test_stray_has_remote_config_and_no_migration_lock(
     assert view.startups == {}, "only needed during shutdown"
     view, _ = await local_view(_reading(files), ME, keeper, ParseCache(), Shutdown(is_reboot=True, since=1.0))
     assert view.startups == {"vm:100": Startup(1, down_s=90)}
+
+
+async def test_guest_is_in_transfer_while_its_config_has_a_migration_mark() -> None:
+    order = {"state": "migrate", "node": "n1", "uid": "o1", "incarnation": 3}
+    files = {
+        "ha/manager_status": json.dumps({"service_status": {f"vm:{one}": order for one in range(100, 104)}}).encode(),
+        "nodes/n1/qemu-server/100.conf": b"lock: migrate\nmigration: pending-a\n",
+        "nodes/n1/qemu-server/101.conf": b"lock: migrate\n",
+        "nodes/n1/qemu-server/102.conf": b"\xff[",
+        "nodes/n2/qemu-server/103.conf": b"lock: migrate\nmigration: b\n",
+    }
+    keeper: Any = SimpleNamespace(registered=tuple, lease=lambda _uid: LeaseState(), is_lease_wanted=lambda: True)
+    view, _ = await local_view(_reading(files), ME, keeper, ParseCache())
+    assert view.in_transfer == {"vm:100"}
 
 
 @pytest.mark.parametrize("key", ["memory: ", "cores: ", "startup: order="])
