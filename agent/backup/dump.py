@@ -36,7 +36,8 @@ from agent.storage.driver import SnapshotMethod
 from agent.storage.drivers.restic import ResticStorage
 from agent.storage.filesystem import mounted
 from agent.store.edit import load
-from agent.tasks import TaskHandle, undoing
+from agent.tasks import TaskHandle, UndoStep, undoing
+from agent.tasks.outage import retrying
 from kvorum.config.backup import BackupOptions
 from kvorum.errors import KvorumError, NotFound, Refused, TaskFailed
 from kvorum.ids import Vmid, Volid
@@ -58,7 +59,7 @@ from .incremental.container import Volume
 from .incremental.tree import NewTree
 from .incremental.vm import Source, Tracking
 from .live_copy import LiveCopy, has_quick_snapshots, keeps_attributes
-from .scratch import Workspace, after_crash
+from .scratch import Workspace
 from .volumes import STANDARD_EXCLUDES, disk_address, id_map_of, size_at, tar_creator, with_priority
 from .worker import Address
 
@@ -128,10 +129,11 @@ class GuestBackup:
                 self.file = await host.own_unlocked(vmid, handle)
                 self._process = await find_process(host, self.file)
                 is_running = await self._check()
-                after_crash(handle, RELEASE_GUEST, vmid=str(vmid), markers=str(self.space.private))
+                step = UndoStep(kind=RELEASE_GUEST, arguments={"vmid": str(vmid), "markers": str(self.space.private)})
+                handle.undo(partial(release_after_crash, host, step.arguments), step)
                 host.backing_up.add(vmid)
                 self._stack.callback(host.backing_up.discard, vmid)
-                self._stack.push_async_callback(_release, host, handle, vmid, self.space.private)
+                self._stack.push_async_callback(_release, host, handle, self.file, self.space.private)
                 await uninterrupted(self._lock)
                 if self.file.kind is GuestKind.vm:
                     work = partial(self._store_vm, await self._capture_vm(is_running), await self._files(), store)
@@ -396,10 +398,21 @@ async def _restart(context: OperationContext, handle: TaskHandle, vmid: Vmid, ma
     marker.unlink()
 
 
-async def _release(context: OperationContext, handle: TaskHandle, vmid: Vmid, markers: Path) -> None:
-    """End the export, delete the snapshots, restart and unlock the guest. Each step runs even if another fails."""
+async def _release(context: OperationContext, handle: TaskHandle, file: GuestFile, markers: Path) -> None:
+    """End the export at once, and finish the backup when the store is available."""
+    try:
+        if isinstance(driver := context.drivers[file.kind], BlockJobs):
+            async with context.queue.queue_slot(file.vmid, "finish backup"):
+                await driver.abort_block_jobs(file.vmid)
+    finally:
+        # Outside the queue, so that the guest can be stopped meanwhile.
+        await retrying(context.inventory.catch_up)
+        await _finish(context, handle, file.vmid, markers)
+
+
+async def _finish(context: OperationContext, handle: TaskHandle, vmid: Vmid, markers: Path) -> None:
+    """Restart the guest, delete the snapshots and unlock it. Each step runs even if another fails."""
     async with context.queue.queue_slot(vmid, "finish backup"), AsyncExitStack() as steps:
-        # The local replica is enough to free the guest's disks when there is no quorum.
         file = await context.inventory.find(vmid)
         if file.node != context.node():
             return
@@ -409,9 +422,7 @@ async def _release(context: OperationContext, handle: TaskHandle, vmid: Vmid, ma
             for volid in (Volid(disk.volume) for disk in included_disks(file.config, file.kind)):
                 if storages.snapshot_method(volid) is not SnapshotMethod.none:
                     steps.push_async_callback(storages.delete_snapshot, volid, SNAPSHOT)
-        steps.push_async_callback(_restart, context, handle, vmid, markers)
-        if isinstance(driver := context.drivers[file.kind], BlockJobs):
-            await driver.abort_block_jobs(vmid)
+        await _restart(context, handle, vmid, markers)
 
 
 async def _unlock(context: OperationContext, vmid: Vmid) -> None:
@@ -422,6 +433,7 @@ async def _unlock(context: OperationContext, vmid: Vmid) -> None:
 async def release_after_crash(context: OperationContext, arguments: Mapping[str, str]) -> None:
     vmid = Vmid(int(arguments["vmid"]))
     with suppress(NotFound):
-        if vmid not in context.backing_up and (await context.inventory.find_current(vmid)).config.get("lock") == LOCK:
+        file = await context.inventory.find_current(vmid)
+        if vmid not in context.backing_up and file.config.get("lock") == LOCK:
             async with undoing() as handle:
-                await _release(context, handle, vmid, Path(arguments["markers"]))
+                await _release(context, handle, file, Path(arguments["markers"]))

@@ -26,6 +26,7 @@ from agent.hypervisors.kvm.nbd import SOCKETS
 from agent.storage import images
 from agent.store.ha_resources import IGNORED
 from agent.tasks import UndoStep, fail, warn
+from agent.tasks.outage import retrying
 from kvorum.config import GuestConfig
 from kvorum.config.options import is_enabled
 from kvorum.errors import KvorumError, NotFound, Refused, TaskFailed, Unsupported
@@ -134,6 +135,8 @@ async def run(
         try:
             await slot.aclose()
             await server.guard(source.space.guard_space(source.fill(targets, config)))
+            # A restore that cannot be recorded would count as incomplete.
+            await server.guard(source.space.guard_space(retrying(context.inventory.catch_up)))
             await slot.enter_async_context(context.queue.queue_slot(vmid, "finish live restore", timeout_s=_QUEUE_S))
             how = await server.guard(_switch(process, source, targets, overlays))
         except BaseException as error:
@@ -145,8 +148,9 @@ async def run(
             raise
         # The volumes are complete and in use, and the stored config names them. Nothing may undo that any more.
         handle.commit()
-        file = await context.own(vmid)
-        await context.change(file, lambda config: config.without(UNFINISHED_KEY), reason="finish live restore")
+        await retrying(
+            lambda: context.change(file, lambda one: one.without(UNFINISHED_KEY), reason="finish live restore")
+        )
         handle.log(f"the disks are restored; if this task fails now, only 'kvorum vm unlock {vmid}' is missing")
     final = (await context.own(vmid)).config
     return Outcome(final.without("lock", *(f"unused{n}" for n in interim.numbered("unused"))), process, how)

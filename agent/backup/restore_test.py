@@ -24,6 +24,7 @@ from agent.hypervisors.lxc.driver import LxcDriver
 from agent.store.edit import change
 from agent.tasks import TaskHandle, UndoStep, undoing
 from agent.tasks.inline import InlineHandle
+from agent.tasks.outage import retrying
 from agent.tasks.record import Undo
 from kvorum.config.backup import BackupOptions
 from kvorum.errors import CommandFailed, KvorumError, NotFound, Refused, TaskFailed, Timeout
@@ -32,7 +33,6 @@ from kvorum.ids import VMID_MAX, Vmid, Volid
 from .archives import guest_kind
 from .guest_config import RestorePlan
 from .restore import RestoreSpec, restore_guest
-from .scratch import after_crash
 
 REMOVE_COPY = "backup-remove-copy"
 RESULTS = "restore-tests"
@@ -107,8 +107,15 @@ async def run_test(
     copy = next_free(taken, range(_FIRST_ID + secrets.randbelow(900_000), VMID_MAX))
     spec = RestoreSpec(archive, copy, options["restore-test-storage"], is_unique=True, start=True, with_firewall=False)
     subtask, problem = _Subtask(handle), ""
-    after_crash(handle, REMOVE_COPY, vmid=str(copy))
+    step = UndoStep(kind=REMOVE_COPY, arguments={"vmid": str(copy)})
+    handle.undo(lambda: remove_copy(context, step.arguments), step)
     overlays, new = AsyncExitStack(), Reservation(context, copy, guest_kind(archive))
+
+    async def clean_up() -> None:
+        await retrying(context.inventory.catch_up)
+        await subtask.roll_back()
+        await remove_copy(context, step.arguments)
+
     try:
         # A storage in the options asks for a real copy.
         await restore_guest(context, subtask, spec, new, _review, overlays_until=None if spec.storage else overlays)
@@ -117,8 +124,7 @@ async def run_test(
         problem = error.message
     finally:
         try:
-            await uninterrupted(subtask.roll_back)
-            await uninterrupted(lambda: remove_copy(context, {"vmid": str(copy)}))
+            await uninterrupted(clean_up)
         finally:
             try:
                 await overlays.aclose()

@@ -7,11 +7,13 @@ disk during the copy, which protects it from cleanup until `settle_move` has est
 import itertools
 import logging
 from collections.abc import Mapping
+from functools import partial
 
 from agent.background import irreversibly
 from agent.storage import transfer
 from agent.storage.naming import ImageFormat
 from agent.tasks import TaskHandle, UndoStep
+from agent.tasks.outage import SHORT_OUTAGE_S, retrying
 from agent.tasks.queue import TASK_QUEUE_TIMEOUT_S
 from agent.tasks.queue_state import AccessMode
 from kvorum.config import GuestConfig
@@ -82,9 +84,9 @@ async def move_disk(
             async with context.queue.at_storage(storage, f"copy {old}", use=AccessMode.copy):
                 await _mirror(context, handle, file, key, new, bytes_per_s=bytes_per_s)
             size = await storages.size(new)
-            file = await irreversibly(
-                context.change(file, lambda config: _switched(config, key, new, size), reason=f"move {key}")
-            )
+            # Keep the queue slot through an outage: a restart of the VM would return it to the old volume.
+            record = partial(context.change, file, lambda one: _switched(one, key, new, size), reason=f"move {key}")
+            file = await irreversibly(retrying(record))
         else:
             new = await copy_volume(
                 context,
@@ -122,7 +124,13 @@ async def _mirror(
     targets = {key: await activate_disk(parse_disk(key, disk.at(new).render(format=None)), file.kind, storages)}
     handle.progress(0.0, f"mirror {old} to {new}")
     await block_jobs(context, file).mirror_disks(
-        resolve_data(file, storages), targets, switch=True, progress=handle.progress, bytes_per_s=bytes_per_s
+        resolve_data(file, storages),
+        targets,
+        switch=True,
+        progress=handle.progress,
+        bytes_per_s=bytes_per_s,
+        # Switch only while the config can follow.
+        confirm=lambda: retrying(partial(context.still_own, file), limit_s=SHORT_OUTAGE_S),
     )
 
 
@@ -155,6 +163,8 @@ async def _delete_source(context: OperationContext, handle: TaskHandle, file: Gu
 
 def _switched(config: GuestConfig, key: str, new: Volid, size_bytes: int) -> GuestConfig:
     disk = parse_disk(key, config[key])
+    if disk.volid == new:
+        return config
     size = render_size(size_bytes) if size_bytes and not key.startswith("unused") else None
     return with_unused(without_unused(config, new).set(key, disk.at(new).render(format=None, size=size)), disk.volume)
 

@@ -9,7 +9,8 @@ from agent.hypervisors.capabilities import BlockJobs, Quiesce
 from agent.hypervisors.driver import Guest, RunState
 from agent.storage import filesystem
 from agent.tasks import TaskHandle, UndoStep
-from kvorum.errors import KvorumError, Refused
+from ha.lease_state import may_start
+from kvorum.errors import PASSING, KvorumError, Refused
 from kvorum.ids import Vmid
 
 from .context import OperationContext
@@ -93,7 +94,12 @@ async def release_guest(context: OperationContext, arguments: Mapping[str, str])
 
 async def _resume(context: OperationContext, file: GuestFile) -> None:
     if (await context.observe(file)).state is RunState.paused:
-        await check_lease(context, file)
+        try:
+            await check_lease(context, file)
+        except PASSING:
+            # The store is down. HA recovers only guests that the keeper guards, so the others can safely run.
+            if file.sid in (lease := context.lease()).sids:
+                may_start(lease, context.boottime(), file.sid)
         await context.drivers[file.kind].resume(file.vmid)
 
 

@@ -41,11 +41,13 @@ class BlockJobs(Protocol):
         progress: Progress,
         bytes_per_s: int = 0,
         is_shallow: bool = False,
+        confirm: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         """Copy disks into existing volumes of the same size. Cancellation aborts the copy.
 
         With `switch` the guest continues on the targets. Otherwise they hold the disks as of one point in time. With
-        `is_shallow`, the targets already have the content of the disks' backing images.
+        `is_shallow`, the targets already have the content of the disks' backing images. `confirm` runs once the targets
+        are in sync, and can raise to abort the copy.
         """
 
     async def abort_block_jobs(self, vmid: Vmid) -> None:

@@ -219,6 +219,7 @@ class GuestRuntime:
         async with asyncio.TaskGroup() as group:
             group.create_task(_repeat(lambda: recover_outgoing(self.source_context)))
             group.create_task(_repeat(lambda: recover_incoming(self.arrivals)))
+            group.create_task(self._finish_rollbacks())
 
     async def _wake(self) -> None:
         while True:
@@ -305,12 +306,24 @@ class GuestRuntime:
     async def _recover(self) -> None:
         self._context.require_identity()
         await recover_orphans(self.arrivals)
-        if any(
-            step.kind in self._undo_needs_quorum for record in self._context.tasks.unsettled() for step in record.undo
-        ):
-            # Require quorum first, because failed undo steps are not retried.
-            await self.host.inventory.all(linearizable=True)
+        await self._undo_pending(needs_quorum=bool(self._context.tasks.pending_kinds() & self._undo_needs_quorum))
+
+    async def _undo_pending(self, *, needs_quorum: bool = True) -> None:
+        if needs_quorum:
+            # A step that cannot reach the store would not be retried.
+            await self.host.inventory.catch_up()
         await self._context.tasks.recover(self._undo_handlers, apart={END_LATE_START, FINISH_REBOOT})
+
+    async def _finish_rollbacks(self) -> None:
+        """Run the undo steps that an outage has deferred, once the store is back."""
+        tasks = self._context.tasks
+        while not tasks.is_closing:
+            if tasks.pending_kinds() & self._undo_handlers.keys():
+                with contextlib.suppress(KvorumError):
+                    await self._undo_pending()
+                await asyncio.sleep(_RETRY_DELAY_S)
+            else:
+                await tasks.wait_for_change()
 
     async def _until_done(self, what: str, work: Any) -> None:
         """Retry `work` until it succeeds. The store, libvirt or quorum may be unavailable when the agent starts."""

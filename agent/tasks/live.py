@@ -7,17 +7,15 @@ from collections.abc import Callable
 
 import msgspec
 
-from kvorum.errors import NoQuorum, OutcomeUnknown, Unreachable
+from kvorum.errors import PASSING
 
 from .files import MAX_LINE_CHARACTERS, MAX_LOG_BYTES, MAX_LOG_LINES, TaskFiles
+from .outage import SHORT_OUTAGE_S, retrying
 from .record import TaskRecord, TaskState, Undo, UndoStep, Waiting, last_line, utf8_safe, waiting_line
 
 log = logging.getLogger(__name__)
 
 UNDO_TIMEOUT_S = 60.0
-# How long a rollback retries its steps, in total. Long enough for a restart of the store or an election.
-_STORE_WAIT_S = 10.0
-_RETRY_S = 0.25
 LOG_IS_FULL = "the log is full: further output is discarded"
 
 
@@ -33,6 +31,7 @@ class LiveTask:
         self._changed = changed
         self._undo: list[tuple[Undo, UndoStep | None]] = []
         self._left: list[UndoStep] = []
+        self._deferred: list[UndoStep] = []
         self._updated = asyncio.Event()
         self._bytes = 0
         self._is_full = False
@@ -98,21 +97,27 @@ class LiveTask:
     async def roll_back(self) -> None:
         """Run the undo steps in reverse order, logging and skipping any that fail or time out.
 
+        A stored step that an outage prevents stays in the record, for `TaskRunner.recover`.
         Steps registered with `leave` stay in the record, which keeps them only if the task was interrupted.
         """
-        retry_until_s = time.monotonic() + _STORE_WAIT_S
+        retry_until_s = time.monotonic() + SHORT_OUTAGE_S
         while self._undo:
             callback, step = self._undo.pop()
             try:
                 async with asyncio.timeout(UNDO_TIMEOUT_S):
-                    await _retrying(callback, retry_until_s)
+                    await retrying(callback, limit_s=retry_until_s - time.monotonic())
             except Exception as error:  # the remaining undo steps must still run
                 log.warning("task %s: undo of %s failed: %s", self.record.upid, step or callback, error)
-                self.append_log(f"cannot undo {step or 'a step'}: {str(error) or type(error).__name__}")
+                cause = str(error) or type(error).__name__
+                if step is not None and isinstance(error, PASSING):
+                    self._deferred.insert(0, step)
+                    self.append_log(f"cannot undo {step} yet, and will retry: {cause}")
+                else:
+                    self.append_log(f"cannot undo {step or 'a step'}: {cause}")
             self._keep_undo()
 
     def end(self, state: TaskState, error: str = "") -> None:
-        record = self.record.ended(state, now_s=time.time(), error=error)
+        record = self.record.ended(state, now_s=time.time(), error=error, deferred=self._deferred)
         # Write the status line even if the log is full, because clients look for it.
         self._write([last_line(state, utf8_safe(error), record.warnings)[:MAX_LINE_CHARACTERS]])
         self.record = record = msgspec.structs.replace(record, log_bytes=self._bytes)
@@ -135,19 +140,7 @@ class LiveTask:
         self._updated = asyncio.Event()
 
     def _keep_undo(self) -> None:
-        steps = (*self._left, *(step for _, step in self._undo if step is not None))
+        steps = (*self._left, *(step for _, step in self._undo if step is not None), *self._deferred)
         self.record = msgspec.structs.replace(self.record, undo=steps)
         self._files.save(self.record)
         self._changed(self.record)
-
-
-async def _retrying(callback: Undo, until_s: float) -> None:
-    """Run an undo step, and repeat it after transient errors: the outage that failed the task may not be over yet."""
-    while True:
-        try:
-            await callback()
-            return
-        except (NoQuorum, OutcomeUnknown, Unreachable):
-            if time.monotonic() >= until_s:
-                raise
-        await asyncio.sleep(_RETRY_S)

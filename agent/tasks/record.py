@@ -3,7 +3,7 @@
 A task finishes only once; later progress updates and results are ignored.
 """
 
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from enum import StrEnum
 
 import msgspec
@@ -106,10 +106,12 @@ class TaskRecord(msgspec.Struct, frozen=True, kw_only=True):
         progress = -1.0 if fraction < 0 else min(fraction, 1.0)
         return msgspec.structs.replace(self, progress=progress, phase=utf8_safe(phase) or self.phase)
 
-    def ended(self, state: TaskState, *, now_s: float, error: str = "") -> "TaskRecord":
+    def ended(
+        self, state: TaskState, *, now_s: float, error: str = "", deferred: Sequence[UndoStep] = ()
+    ) -> "TaskRecord":
         """Return the finished record, with `error` collapsed to one line.
 
-        Undo steps are kept only for an interrupted task, which still needs recovery.
+        An interrupted task keeps all its undo steps for recovery, and any other only the `deferred` ones.
         """
         assert state is not TaskState.running, "running is not a final task state"
         if not self.is_running:
@@ -121,12 +123,12 @@ class TaskRecord(msgspec.Struct, frozen=True, kw_only=True):
             end_time_s=now_s,
             waiting=None,
             progress=1.0 if state is TaskState.ok else self.progress,
-            undo=self.undo if state is TaskState.interrupted else (),
+            undo=self.undo if state is TaskState.interrupted else tuple(deferred),
         )
 
-    def undone(self, kinds: Collection[str]) -> "TaskRecord":
-        """Return the record without the undo steps of the given kinds."""
-        return msgspec.structs.replace(self, undo=tuple(step for step in self.undo if step.kind not in kinds))
+    def undone(self, done: UndoStep) -> "TaskRecord":
+        """Return the record without an undo step."""
+        return msgspec.structs.replace(self, undo=tuple(step for step in self.undo if step != done))
 
 
 def utf8_safe(text: str) -> str:

@@ -10,6 +10,7 @@ import logging
 import os
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -18,7 +19,7 @@ import msgspec
 from clusterfs import cluster_time
 from kvorum import logs
 from kvorum._internal import dry_run
-from kvorum.errors import KvorumError, NotFound, Refused, Timeout
+from kvorum.errors import KvorumError, NoQuorum, NotFound, OutcomeUnknown, Refused, Timeout
 from kvorum.ids import NodeName
 from kvorum.upid import WORKER_TYPES, Upid, subject_of
 
@@ -211,15 +212,21 @@ class TaskRunner:
             self._prune()
 
     async def recover(self, performers: Mapping[str, UndoHandler], *, apart: Collection[str] = ()) -> None:
-        """Run the stored undo steps of interrupted tasks.
+        """Run the stored undo steps of interrupted tasks, and those that an outage has deferred.
 
-        Call once, when the node is ready. Step kinds in `apart` are left for `outlast`.
+        Call when the node is ready. Steps that fail for lack of quorum stay pending, and kinds in `apart` are left for
+        `outlast`.
         """
         for record in self._left_behind():
-            steps = [step for step in reversed(record.undo) if step.kind not in apart]
-            for step in steps:
-                await self._perform(record, step, performers.get(step.kind))
-            self._undone(record.upid, {step.kind for step in steps})
+            for step in reversed(record.undo):
+                if step.kind not in apart:
+                    with suppress(NoQuorum, OutcomeUnknown):
+                        await self._perform(record, step, performers.get(step.kind))
+                        self._undone(record.upid, step)
+
+    def pending_kinds(self) -> set[str]:
+        """Return the kinds of the undo steps that finished tasks still have."""
+        return {step.kind for record in self._left_behind() for step in record.undo}
 
     async def outlast(self, kind: str, performer: UndoHandler) -> None:
         """Run all stored recovery steps of one kind concurrently and without a timeout.
@@ -231,7 +238,7 @@ class TaskRunner:
         async def one(record: TaskRecord, step: UndoStep) -> None:
             await performer(step.arguments)
             self._files.append(record.upid, [f"done after the agent's restart: {step}"])
-            self._undone(record.upid, {kind})
+            self._undone(record.upid, step)
 
         async with asyncio.TaskGroup() as group:
             for record in self._left_behind():
@@ -314,10 +321,10 @@ class TaskRunner:
     def _left_behind(self) -> list[TaskRecord]:
         return [record for record in self._records.values() if not record.is_running and not record.is_over]
 
-    def _undone(self, upid: str, kinds: Collection[str]) -> None:
+    def _undone(self, upid: str, step: UndoStep) -> None:
         record = self._records.get(upid)
         if record is not None:  # the record may have been pruned
-            self._records[upid] = record.undone(kinds)
+            self._records[upid] = record.undone(step)
             self._files.save(self._records[upid])
 
     async def _perform(self, record: TaskRecord, step: UndoStep, performer: UndoHandler | None) -> None:
@@ -328,7 +335,10 @@ class TaskRunner:
         try:
             async with asyncio.timeout(UNDO_TIMEOUT_S):
                 await performer(step.arguments)
-            self._files.append(record.upid, [f"undone after the agent's restart: {step}"])
+            event = "the agent's restart" if record.state is TaskState.interrupted else "the outage"
+            self._files.append(record.upid, [f"undone after {event}: {step}"])
+        except (NoQuorum, OutcomeUnknown):
+            raise
         except Exception as error:  # the next step must still be tried
             log.warning("task %s: undo of '%s' failed: %s", record.upid, step, error)
             self._files.append(record.upid, [f"cannot undo {step}: {str(error) or type(error).__name__}"])

@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import time
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from operator import methodcaller
 from pathlib import Path
 from typing import Any
@@ -41,6 +41,7 @@ class KvmBlockJobs(LiveDomains):
         progress: Progress,
         bytes_per_s: int = 0,
         is_shallow: bool = False,
+        confirm: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         names = {key: target_of(guest, key) for key in targets}
         parameters = {libvirt.VIR_DOMAIN_BLOCK_COPY_BANDWIDTH: bytes_per_s} if bytes_per_s else {}
@@ -76,6 +77,8 @@ class KvmBlockJobs(LiveDomains):
                 flags |= libvirt.VIR_DOMAIN_BLOCK_COPY_SHALLOW if is_shallow else 0
                 await self._change(guest.vmid, methodcaller("blockCopy", name, xml, parameters, flags))
             await self._wait_for_mirrors(guest.vmid, names, progress)
+            if confirm is not None:
+                await confirm()
             await self._change(guest.vmid, finish)
         except BaseException:
             await asyncio.shield(self.abort_block_jobs(guest.vmid))

@@ -129,6 +129,25 @@ async def test_an_interrupted_live_move_keeps_the_volume_with_the_newest_data(wo
     assert bool(await world.storages.list("fast")) == bool(unused)
 
 
+async def test_a_live_move_records_its_switch_once_despite_a_lost_response(world):
+    host = await world.make()
+    world.driver.states[VM] = RunState.running
+    write = world.store.write
+
+    async def lose_response(*given, **named):
+        entry = await write(*given, **named)
+        if world.driver.runs_on:
+            world.store.write = write
+            raise OutcomeUnknown("the leader has changed")
+        return entry
+
+    world.store.write = lose_response
+    await move_disk(host, FakeHandle(), VM, "scsi0", storage="fast")
+    config = (await host.own(VM)).config
+    assert config["scsi0"].startswith("fast:")
+    assert [value for key, value in config.items() if key.startswith("unused")] == ["slow:100/vm-100-disk-0.qcow2"]
+
+
 async def test_a_containers_file_system_grows_with_its_image(world: World) -> None:
     host, handle = await world.make(), FakeHandle()
     await resize_disk(host, handle, CT, "rootfs", size_bytes=16 * MIB)  # type: ignore[arg-type]

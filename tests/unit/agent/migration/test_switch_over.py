@@ -147,7 +147,7 @@ async def test_recovery_waits_for_libvirt_to_finish_its_job(tmp_path):
 
 
 async def test_recovery_unlocks_a_guest_whose_rollback_had_no_store(tmp_path, monkeypatch):
-    monkeypatch.setattr("agent.tasks.live._STORE_WAIT_S", 0)
+    monkeypatch.setattr("agent.tasks.live.SHORT_OUTAGE_S", 0)
     world = World(tmp_path)
 
     async def no_store(*_, **__):

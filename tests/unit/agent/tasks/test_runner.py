@@ -91,7 +91,7 @@ async def test_undo_waits_for_a_store_that_restarts(tmp_path: Path) -> None:
 
 
 async def test_undo_gives_up_on_a_store_that_stays_away(tmp_path: Path, monkeypatch) -> None:
-    monkeypatch.setattr("agent.tasks.live._STORE_WAIT_S", 0.1)
+    monkeypatch.setattr("agent.tasks.live.SHORT_OUTAGE_S", 0.1)
 
     async def unlock() -> None:
         raise NoQuorum("no leader")
@@ -104,6 +104,33 @@ async def test_undo_gives_up_on_a_store_that_stays_away(tmp_path: Path, monkeypa
     upid = runner.start("qmigrate", "100", "root@pam", body)
     await runner.wait(upid, timeout_s=5)
     assert any(line.startswith("cannot undo a step: no leader") for line in await log_of(runner, upid))
+
+
+@pytest.mark.parametrize("is_restarted", [False, True])
+async def test_stored_steps_outlast_a_long_outage(tmp_path: Path, monkeypatch, is_restarted) -> None:
+    monkeypatch.setattr("agent.tasks.live.SHORT_OUTAGE_S", 0)
+    blocked = {"a", "c"}
+    undone = []
+
+    async def free(arguments) -> None:
+        if arguments["name"] in blocked:
+            raise NoQuorum("no leader")
+        undone.append(arguments["name"])
+
+    async def body(handle: TaskHandle) -> None:
+        for step in (UndoStep(kind="free", arguments={"name": name}) for name in "abc"):
+            handle.undo(lambda step=step: free(step.arguments), step)
+        raise Refused("no")
+
+    runner = TaskRunner("n1", tmp_path)
+    record = await runner.wait(runner.start("qmclone", "100", "root@pam", body), timeout_s=5)
+    if is_restarted:
+        runner = TaskRunner("n1", tmp_path)
+    await runner.recover({"free": free})
+    assert (record.state, undone, runner.pending_kinds()) == (TaskState.failed, ["b"], {"free"})
+    blocked.clear()
+    await runner.recover({"free": free})
+    assert (undone, runner.unsettled()) == (["b", "c", "a"], [])
 
 
 async def test_cancel_rolls_back(tmp_path: Path) -> None:
