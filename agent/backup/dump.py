@@ -406,7 +406,7 @@ async def _release(context: OperationContext, handle: TaskHandle, file: GuestFil
                 await driver.abort_block_jobs(file.vmid)
     finally:
         # Outside the queue, so that the guest can be stopped meanwhile.
-        await retrying(context.inventory.catch_up)
+        await retrying(handle.log, context.inventory.catch_up)
         await _finish(context, handle, file.vmid, markers)
 
 

@@ -136,7 +136,7 @@ async def run(
             await slot.aclose()
             await server.guard(source.space.guard_space(source.fill(targets, config)))
             # A restore that cannot be recorded would count as incomplete.
-            await server.guard(source.space.guard_space(retrying(context.inventory.catch_up)))
+            await server.guard(source.space.guard_space(retrying(handle.log, context.inventory.catch_up)))
             await slot.enter_async_context(context.queue.queue_slot(vmid, "finish live restore", timeout_s=_QUEUE_S))
             how = await server.guard(_switch(process, source, targets, overlays))
         except BaseException as error:
@@ -149,7 +149,8 @@ async def run(
         # The volumes are complete and in use, and the stored config names them. Nothing may undo that any more.
         handle.commit()
         await retrying(
-            lambda: context.change(file, lambda one: one.without(UNFINISHED_KEY), reason="finish live restore")
+            handle.log,
+            lambda: context.change(file, lambda one: one.without(UNFINISHED_KEY), reason="finish live restore"),
         )
         handle.log(f"the disks are restored; if this task fails now, only 'kvorum vm unlock {vmid}' is missing")
     final = (await context.own(vmid)).config

@@ -112,7 +112,7 @@ async def run_test(
     overlays, new = AsyncExitStack(), Reservation(context, copy, guest_kind(archive))
 
     async def clean_up() -> None:
-        await retrying(context.inventory.catch_up)
+        await retrying(handle.log, context.inventory.catch_up)
         await subtask.roll_back()
         await remove_copy(context, step.arguments)
 

@@ -86,7 +86,7 @@ async def move_disk(
             size = await storages.size(new)
             # Keep the queue slot through an outage: a restart of the VM would return it to the old volume.
             record = partial(context.change, file, lambda one: _switched(one, key, new, size), reason=f"move {key}")
-            file = await irreversibly(retrying(record))
+            file = await irreversibly(retrying(handle.log, record))
         else:
             new = await copy_volume(
                 context,
@@ -130,7 +130,7 @@ async def _mirror(
         progress=handle.progress,
         bytes_per_s=bytes_per_s,
         # Switch only while the config can follow.
-        confirm=lambda: retrying(partial(context.still_own, file), limit_s=SHORT_OUTAGE_S),
+        confirm=lambda: retrying(handle.log, partial(context.still_own, file), limit_s=SHORT_OUTAGE_S),
     )
 
 

@@ -105,7 +105,7 @@ class LiveTask:
             callback, step = self._undo.pop()
             try:
                 async with asyncio.timeout(UNDO_TIMEOUT_S):
-                    await retrying(callback, limit_s=retry_until_s - time.monotonic())
+                    await retrying(self.append_log, callback, limit_s=retry_until_s - time.monotonic())
             except Exception as error:  # the remaining undo steps must still run
                 log.warning("task %s: undo of %s failed: %s", self.record.upid, step or callback, error)
                 cause = str(error) or type(error).__name__

@@ -8,8 +8,6 @@ from typing import TypeVar
 
 from kvorum.errors import PASSING
 
-from .handle import current_task
-
 T = TypeVar("T")
 
 # Long enough for a restart of the store or an election.
@@ -17,17 +15,17 @@ SHORT_OUTAGE_S = 10.0
 _RETRY_S = 0.25
 
 
-async def retrying(step: Callable[[], Awaitable[T]], *, limit_s: float = math.inf) -> T:
-    """Run an idempotent step, and repeat it after transient errors for up to `limit_s`. The task logs the first."""
+async def retrying(log: Callable[[str], None], step: Callable[[], Awaitable[T]], *, limit_s: float = math.inf) -> T:
+    """Run an idempotent step, and repeat it after transient errors for up to `limit_s`. Logs the first error."""
     until_s = time.monotonic() + limit_s
-    task = current_task()
+    is_logged = False
     while True:
         try:
             return await step()
         except PASSING as error:
             if time.monotonic() >= until_s:
                 raise
-            if task is not None:
-                task.log(f"waiting to retry: {error.message}")
-                task = None
+            if not is_logged:
+                log(f"waiting to retry: {error.message}")
+                is_logged = True
         await asyncio.sleep(_RETRY_S)

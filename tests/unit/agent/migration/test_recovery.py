@@ -137,7 +137,9 @@ async def test_hung_target_does_not_block_incoming_recovery(monkeypatch: pytest.
     monkeypatch.setattr(guest_runtime, "recover_outgoing", silent)
     monkeypatch.setattr(guest_runtime, "recover_incoming", settle)
     monkeypatch.setattr(guest_runtime, "RECOVERY_INTERVAL_S", 0.001)
-    room: Any = SimpleNamespace(_until_done=nothing, _recover=nothing, source_context=None, arrivals=None)
+    room: Any = SimpleNamespace(
+        _until_done=nothing, _recover=nothing, _finish_rollbacks=nothing, source_context=None, arrivals=None
+    )
     rounds = asyncio.ensure_future(guest_runtime.GuestRuntime._rounds(room))
     async with asyncio.timeout(5):
         for _ in range(3):
