@@ -114,6 +114,13 @@ _BY_TEXT = (
         "libvirt is not responding at {path}",
         "start libvirtd on this node",
     ),
+    # The caller's own connection is still open, so this is libvirt's to the other node.
+    _rule(
+        r"client socket is closed|Lost connection to destination host",
+        errors.CommandFailed,
+        "lost the connection to the target node",
+        "check that node and the network, then migrate again",
+    ),
     _rule(
         r"TLS handshake failed|[Cc]ertificate|TLS channel.*Not a migration stream",
         errors.Refused,
