@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import suppress
 
+from agent.host.commands import CommandAborted
 from agent.host.pipeline import run_pipeline
 from kvorum.errors import CommandFailed, InvalidInput
 
@@ -23,6 +24,8 @@ async def output_of(parts: Pipeline, *, stops_early: bool = False) -> bytes:
 
     try:
         await run_pipeline(parts, on_output=collect, stops_early=stops_early)
+    except CommandAborted:
+        raise
     except CommandFailed as error:
         raise InvalidInput(f"cannot read the backup: {error.message}", field="archive", remedy=error.remedy) from error
     return bytes(output)

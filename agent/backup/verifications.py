@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 import msgspec
 
 from agent.guests.context import OperationContext
-from agent.host.pipeline import CommandAborted
+from agent.host.commands import CommandAborted
 from agent.storage import Storages
 from agent.storage.driver import Verification, VolumeInfo
 from agent.storage.drivers import restic_repair
@@ -21,7 +21,7 @@ from agent.storage.naming import Content
 from agent.store.edit import change, load
 from agent.tasks import TaskHandle, warn
 from kvorum.backup_names import parse_backup_name
-from kvorum.errors import CommandFailed, KvorumError, NotFound, QuotaExceeded, Refused, Timeout, Unreachable
+from kvorum.errors import PASSING, CommandFailed, KvorumError, NotFound, QuotaExceeded, Refused
 from kvorum.ids import Volid, parse_volid
 from kvorum.upid import Upid
 
@@ -151,7 +151,7 @@ async def read_each(
         async with workspace(handle, tmpdir) as space:
             try:
                 await verify(storages, space, archive)
-            except (CommandAborted, QuotaExceeded, Timeout, Unreachable):
+            except (CommandAborted, QuotaExceeded, *PASSING):
                 raise
             except KvorumError as error:
                 if any(one.volid == archive for one in listed) and not await storages.exists(Volid(archive)):

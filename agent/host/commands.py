@@ -30,8 +30,14 @@ _HANG_UP_S = 2.0
 STALL_S = 600.0
 # Maximum stderr characters in error details, which must fit in gRPC metadata.
 STDERR_KEPT = 1000
+# Return codes of a command that was stopped from outside, for example for lack of memory.
+KILLED = (-signal.SIGKILL, -signal.SIGTERM)
 # Runs the command that it reads from stdin, or nothing if stdin closes empty because the agent died. See xargs(1).
 _GATE = ("xargs", "--null", "--no-run-if-empty", "--exit", "env", "--")
+
+
+class CommandAborted(CommandFailed):
+    """A command is missing or was killed, so its failure says nothing about its input."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -239,11 +245,12 @@ def _checked(completed: Completed, ok_codes: Collection[int], remedy: str) -> Co
     stderr = completed.stderr.decode(errors="replace").strip()
     detail = last_line(completed.stderr) or last_line(completed.stdout) or "no message"
     details = {"command": shlex.join(completed.argv), "status": how, "stderr": stderr[:STDERR_KEPT]}
-    raise CommandFailed(f"{program}: {detail} ({how})", remedy=remedy, details=details)
+    failure = CommandAborted if completed.returncode in KILLED else CommandFailed
+    raise failure(f"{program}: {detail} ({how})", remedy=remedy, details=details)
 
 
 def _not_started(command: tuple[str, ...], error: OSError) -> CommandFailed:
-    return CommandFailed(
+    return CommandAborted(
         f"cannot run {command[0]}: {error.strerror}",
         remedy=f"install the package that has {Path(command[0]).name}" if isinstance(error, FileNotFoundError) else "",
         details={"command": shlex.join(command)},

@@ -18,13 +18,9 @@ from pathlib import Path
 
 from kvorum.errors import CommandFailed, Timeout
 
-from .commands import STALL_S
+from .commands import KILLED, STALL_S, CommandAborted
 
 _PIPE_BYTES = 1 << 20
-
-
-class CommandAborted(CommandFailed):
-    """A command is missing or was killed, so its failure says nothing about its input."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,7 +111,7 @@ async def _finish(stage: Stage, process: asyncio.subprocess.Process, sink: FileI
             if line and not stage.on_line(line):
                 lines = [*lines[:2], *lines[2:][-1:], line]
     status = await process.wait()
-    if -status in (signal.SIGKILL, signal.SIGTERM):
+    if status in KILLED:
         raise CommandAborted(f"{stage.argv[0]} was killed", remedy="check whether the node ran out of memory")
     if status not in stage.ok_codes:
         raise CommandFailed("; ".join(lines) or f"{stage.argv[0]} exited with status {status}")

@@ -96,4 +96,5 @@ def require_success(task: pb.Task) -> None:
             f"{task.type} {task.subject}: {task.node} is unreachable", remedy="check again when the node is back"
         )
     if task.state in (pb.TASK_STATE_FAILED, pb.TASK_STATE_INTERRUPTED):
-        raise TaskFailed(f"{task.type} {task.subject} failed: {task.error or 'interrupted'}", remedy=remedy)
+        name = f"{task.type} {task.subject}".strip()
+        raise TaskFailed(f"{name} failed: {task.error or 'interrupted'}", remedy=remedy)

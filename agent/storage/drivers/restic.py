@@ -18,7 +18,7 @@ from typing import TypeVar
 from urllib.parse import quote, unquote
 
 from agent.background import uninterrupted
-from agent.host.commands import Completed, run
+from agent.host.commands import CommandAborted, Completed, run
 from agent.host.pipeline import Stage, run_pipeline
 from agent.storage.connection import report
 from agent.storage.driver import Annotations, Status, StorageOptions, StorageType, VolumeInfo
@@ -459,6 +459,8 @@ class ResticStorage(Annotations):
         stage = await self.command(*arguments)
         try:
             return (await run(stage.argv, env=stage.env, timeout_s=timeout_s, input=stdin)).text
+        except CommandAborted:
+            raise
         except CommandFailed as error:
             cause = " ".join(error.details.get("stderr", error.message).split())[:500]
             if "sftp session" in cause and "subprocess ssh" not in cause:

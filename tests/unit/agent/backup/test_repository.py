@@ -273,3 +273,18 @@ async def test_a_share_is_mounted_with_its_new_password_before_that_is_stored(si
     assert await site.read("priv/storage/nas.pw") is None
     await storage_config.update_storage(site.host, "nas", {"password": "right"})
     assert b"right" in await site.read("priv/storage/nas.pw") and not [*tmp_path.glob("kvorum-probe-*")]
+
+
+@pytest.mark.parametrize("verb", ["snapshots", "dump"])
+async def test_a_killed_restic_does_not_mark_a_backup_as_damaged(tmp_path, monkeypatch, verb):
+    site = Site(tmp_path)
+    volid = await site.back_up(1, 1)
+    listed = await site.storages.list("vault", "backup")
+    (wrapper := tmp_path / "restic").write_text(
+        f'#!/bin/sh\ncase " $* " in *" {verb} "*) rm "$0"; kill -KILL $$;; esac\nexec {shutil.which("restic")} "$@"\n'
+    )
+    wrapper.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
+    with pytest.raises(CommandFailed, match="killed"):
+        await verifications.read_each(site.host, site.handle, listed, [volid])
+    assert [one.verification for one in await verifications.list_backups(site.host, site.storages, "vault")] == [None]
