@@ -114,6 +114,13 @@ _BY_TEXT = (
         "libvirt is not responding at {path}",
         "start libvirtd on this node",
     ),
+    # QEMU 10 requests this flag for every multi-core VM on AMD, even if it was off when the state was saved.
+    _rule(
+        r"missing features: cmp_legacy$",
+        errors.CommandFailed,
+        "cannot load the state of a multi-core VM on an AMD node that has one core per socket",
+        "give the node several cores per socket, or restart the VM with cores=1 and more sockets",
+    ),
     # The caller's own connection is still open, so this is libvirt's to the other node.
     _rule(
         r"client socket is closed|Lost connection to destination host",
