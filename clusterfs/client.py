@@ -20,7 +20,7 @@ from clusterfs.listing import Listing as Listing  # noqa: PLC0414 - re-exported
 from clusterfs.listing import ListingCopy
 from kvorum._internal import dry_run
 from kvorum._internal.timeouts import WRITE_TIMEOUT_S
-from kvorum.errors import KvorumError, Unreachable, Unsupported
+from kvorum.errors import Cancelled, KvorumError, Unreachable, Unsupported
 from kvorum.node import CLUSTERFS_SOCKET
 from kvorum.rpc import _CLASSES, from_rpc_error
 from kvorum.v1 import (
@@ -553,7 +553,8 @@ def _error_of(failure: batch_pb2.WriteFailure) -> KvorumError:
 def _convert_error(error: grpc.RpcError) -> KvorumError:
     """Convert a gRPC error to a `KvorumError`, adding a remedy if the daemon is unreachable."""
     found = from_rpc_error(error)
-    if isinstance(found, Unreachable) and not found.remedy:
+    # A daemon that stops cancels the calls in progress.
+    if isinstance(found, Cancelled | Unreachable) and not found.remedy:
         return Unreachable(
             "the config store of this node does not answer",
             remedy="see 'journalctl -u kvorum-clusterfs' on this node",

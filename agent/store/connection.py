@@ -13,7 +13,7 @@ import grpc
 
 from kvorum._internal import dry_run
 from kvorum._internal.timeouts import WRITE_TIMEOUT_S
-from kvorum.errors import NotFound, Unreachable
+from kvorum.errors import Cancelled, NotFound, Unreachable
 from kvorum.rpc import from_rpc_error
 from kvorum.v1 import store_pb2
 from kvorum.v1.history_pb2_grpc import HistoryServiceStub
@@ -133,7 +133,7 @@ class LocalClusterfs:
 def explain(error: grpc.aio.AioRpcError) -> Exception:
     """Convert a gRPC error from clusterfs to a Kvorum error, adding a remedy if clusterfs is unreachable."""
     mapped = from_rpc_error(error)
-    if type(mapped) is Unreachable and not mapped.remedy:
+    if type(mapped) in (Cancelled, Unreachable) and not mapped.remedy:
         return Unreachable(
             "the config store of this node does not answer", remedy="see 'journalctl -u kvorum-clusterfs' on that node"
         )
