@@ -37,7 +37,9 @@ class UndoStep(msgspec.Struct, frozen=True, kw_only=True):
     arguments: dict[str, str] = {}
 
     def __str__(self) -> str:
-        return " ".join((self.kind, *(f"{key}={value}" for key, value in self.arguments.items())))
+        # A value with a line break is a whole file, which may hold secrets.
+        shown = (f"{key}={value}" for key, value in self.arguments.items() if "\n" not in value)
+        return " ".join((self.kind, *shown))
 
 
 class Waiting(msgspec.Struct, frozen=True, kw_only=True):

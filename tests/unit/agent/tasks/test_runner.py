@@ -542,3 +542,7 @@ async def test_task_that_succeeded_on_a_full_disk_is_not_undone_after_a_restart(
     if gets_space:
         assert restarted.get(upid).state is TaskState.ok
         assert await log_of(restarted, upid) == ["begun", "TASK OK"]
+
+
+def test_a_logged_step_omits_files_that_may_hold_secrets() -> None:
+    assert str(UndoStep(kind="abandon", arguments={"vmid": "100", "config": "cipassword: x\n"})) == "abandon vmid=100"
