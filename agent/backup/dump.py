@@ -6,6 +6,7 @@ stop, by a user or by HA, never waits for it.
 
 import asyncio
 import socket
+import tempfile
 import time
 import uuid
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -129,8 +130,7 @@ class GuestBackup:
                 self.file = await host.own_unlocked(vmid, handle)
                 self._process = await find_process(host, self.file)
                 is_running = await self._check()
-                step = UndoStep(kind=RELEASE_GUEST, arguments={"vmid": str(vmid), "markers": str(self.space.private)})
-                handle.undo(partial(release_after_crash, host, step.arguments), step)
+                self._release_on_failure()
                 host.backing_up.add(vmid)
                 self._stack.callback(host.backing_up.discard, vmid)
                 self._stack.push_async_callback(_release, host, handle, self.file, self.space.private)
@@ -154,7 +154,17 @@ class GuestBackup:
                 await work()
             self._is_stored = True
         finally:
-            await uninterrupted(self._stack.aclose)
+            try:
+                await uninterrupted(self._stack.aclose)
+            finally:
+                if (self.space.private / _RESTART).exists():
+                    # The marker is about to be removed with the workspace.
+                    self._release_on_failure(restart="1")
+
+    def _release_on_failure(self, **more: str) -> None:
+        arguments = {"vmid": str(self.file.vmid), "markers": str(self.space.private), **more}
+        step = UndoStep(kind=RELEASE_GUEST, arguments=arguments)
+        self.space.handle.undo(partial(release_after_crash, self.host, arguments), step)
 
     async def _lock(self) -> None:
         self.file = await self.host.change(self.file, lambda config: config.set("lock", LOCK), reason="start backup")
@@ -435,5 +445,9 @@ async def release_after_crash(context: OperationContext, arguments: Mapping[str,
     with suppress(NotFound):
         file = await context.inventory.find_current(vmid)
         if vmid not in context.backing_up and file.config.get("lock") == LOCK:
-            async with undoing() as handle:
-                await _release(context, handle, file, Path(arguments["markers"]))
+            async with undoing() as handle, AsyncExitStack() as stack:
+                markers = Path(arguments["markers"])
+                if "restart" in arguments:
+                    markers = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+                    (markers / _RESTART).touch()
+                await _release(context, handle, file, markers)

@@ -20,6 +20,7 @@ from typing import Protocol
 from agent.hypervisors.driver import ObservedState, Permit, RunState
 from agent.store import ha_resources
 from agent.tasks import TaskHandle, UndoStep, report_problem
+from agent.tasks.outage import retrying
 from agent.tasks.queue import TASK_QUEUE_TIMEOUT_S
 from agent.tasks.queue_state import AccessMode
 from ha import lease_state
@@ -314,7 +315,7 @@ async def finish_reboot(context: OperationContext, handle: TaskHandle, arguments
     """Resume a reboot after an agent restart, repeating the shutdown if needed. Raises as `reboot_guest` does."""
     handle.leave(UndoStep(kind=FINISH_REBOOT, arguments=dict(arguments)))
     vmid = Vmid(int(arguments["vmid"]))
-    file = await context.own(vmid)
+    file = await retrying(handle.log, partial(context.own, vmid))
     if await context.is_ha_managed(file):
         handle.log(f"{file.sid} is now managed by HA, which starts it according to its requested state")
         return
@@ -330,6 +331,7 @@ async def finish_reboot(context: OperationContext, handle: TaskHandle, arguments
 
 async def _start_after_shutdown(context: OperationContext, handle: TaskHandle, vmid: Vmid, *, queue_s: float) -> None:
     """Start a guest after the shutdown phase of a reboot."""
+    await retrying(handle.log, context.inventory.catch_up)
     async with context.queue.queue_slot(vmid, "start", timeout_s=queue_s):
         file = await context.own_unlocked(vmid, handle)
         # An operation earlier in the queue may have started it.

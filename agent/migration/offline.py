@@ -16,6 +16,7 @@ from agent.guests.power import reboot_continuation, start_now
 from agent.hypervisors.driver import RunState
 from agent.replication.migration import ReplicatedMove
 from agent.tasks import TaskHandle
+from agent.tasks.outage import SHORT_OUTAGE_S, retrying
 from kvorum.errors import KvorumError, NotFound, Timeout
 from kvorum.ids import NodeName, Vmid
 
@@ -71,18 +72,26 @@ async def move_stopped(
     senders = [volume_sender(context, handle, offer, spec, prepared) for offer in offers]
     if is_restart:
         senders = await _precopy(file, senders)
+        await retrying(handle.log, lambda: host.still_own(file), limit_s=SHORT_OUTAGE_S)
         handle.leave(reboot_continuation(file, await host.observe(file), timeout_s=spec.shutdown_timeout_s))
         await run_hook(host, handle, file, "pre-stop")
         handle.progress(0.8, "shutdown")
         is_stopping = True
         await host.drivers[file.kind].shutdown(file.vmid, timeout_s=spec.shutdown_timeout_s)
-        await run_hook(host, handle, file, "post-stop")
-    for sender in senders:
-        await sender.finish()
-    if replica is not None:
-        await replica.send_final()
-    handle.progress(0.9, f"move {file.path} to {spec.target}")
-    await irreversibly(move_config(context, file, spec.target, migration_id=prepared.migration_id))
+    try:
+        if is_restart:
+            await run_hook(host, handle, file, "post-stop")
+        for sender in senders:
+            await sender.finish()
+        if replica is not None:
+            await replica.send_final()
+        handle.progress(0.9, f"move {file.path} to {spec.target}")
+        await irreversibly(move_config(context, file, spec.target, migration_id=prepared.migration_id))
+    except KvorumError:
+        if is_restart and starter is not None:
+            # The rollback needs quorum to start the guest again. HA starts its own.
+            await retrying(handle.log, host.inventory.catch_up)
+        raise
     handle.commit()
     if offers:
         await finish_on_target(context, handle, departure, target)

@@ -7,7 +7,7 @@ import pytest
 from kvorum.v1.guest_pb2 import GUEST_KIND_VM
 from kvorum.v1.task_pb2 import TASK_STATE_RUNNING
 
-from cluster.guest_lab import client_of, cluster_lab, micro, state, until
+from cluster.guest_lab import beat_after, client_of, cluster_lab, micro, state, until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(400)]
 
@@ -61,3 +61,28 @@ def test_guests_and_configs_agree_afterwards(fault):
         assert [state(client, vmid) for vmid in VMIDS] == ["running"] * 3
         assert bool(client.tasks.get(backup).error) == (fault == "store-and-agent")
         client.tasks.wait(client.backups.create({"vmid": str(BACKED_UP), "storage": "local", "bwlimit": "100000"}))
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("is_agent_restarted", [False, True])
+def test_a_vm_that_its_backup_has_stopped_runs_again(is_agent_restarted):
+    with cluster_lab("outage", 1) as lab, client_of(node := lab.node("n1")) as client:
+        hook = node.path("/run/hook")
+        hook.write_text(
+            '#!/bin/sh\n[ "$1" != pre-restart ] || touch /run/held\nwhile [ -e /run/held ]; do sleep 0.1; done\n'
+        )
+        hook.chmod(0o755)
+        client.tasks.wait(client.guests.create(BACKED_UP, GUEST_KIND_VM, micro("local")))
+        client.tasks.wait(client.guests.start(BACKED_UP))
+        beat_after(client, BACKED_UP, 0)
+        client.backups.create({"vmid": str(BACKED_UP), "storage": "local", "mode": "stop", "script": "/run/hook"})
+        until(node.path("/run/held").exists, "the hook")
+        node.stop_unit("clusterfs")
+        node.path("/run/held").unlink()
+        until(lambda: "None" in virsh(node, "domjobinfo", BACKED_UP), "the end of the export")
+        if is_agent_restarted:
+            node.restart("agent")
+        node.start_unit("clusterfs")
+        node.wait_ready(["clusterfs", "agent"])
+        until(lambda: "running" in virsh(node, "domstate", BACKED_UP), "the VM to run")
+        until(lambda: "lock" not in client.guests.get(BACKED_UP).config, "the end of the lock")

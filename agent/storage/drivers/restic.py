@@ -27,7 +27,7 @@ from agent.storage.naming import Content, VolumeName, parse_name
 from kvorum.backup_names import parse_backup_name
 from kvorum.config.options.storage import secret_path
 from kvorum.config.sections import Section
-from kvorum.errors import CommandFailed, ConfigError, InvalidInput, KvorumError, QuotaExceeded, Refused
+from kvorum.errors import PASSING, CommandFailed, ConfigError, InvalidInput, KvorumError, QuotaExceeded, Refused
 
 from . import restic_lock
 
@@ -79,6 +79,7 @@ class ResticStorage(Annotations):
         self._repository = section["repository"]
         # None for a remote repository.
         self.directory = Path(self._repository) if self._repository.startswith("/") else None
+        self._last_secrets: dict[str, bytes | None] = {}
 
     def parse(self, name: str) -> VolumeName:
         if parse_backup_name(name) is None:
@@ -478,7 +479,13 @@ class ResticStorage(Annotations):
         return Stage(["restic", f"--repo={self._repository}", cache, *arguments], env)
 
     async def _secret(self, field: str) -> str:
-        if not (value := await self.read_secret(field)):
+        try:
+            self._last_secrets[field] = await self.read_secret(field)
+        except PASSING:
+            # A backup or restore runs restic several times, and must survive a restart of the store.
+            if field not in self._last_secrets:
+                raise
+        if not (value := self._last_secrets[field]):
             raise ConfigError(f"storage {self.options.id} has no {field}", field=field, remedy="set it on the storage")
         return os.fsdecode(value).rstrip("\n")
 

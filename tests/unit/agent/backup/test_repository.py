@@ -19,7 +19,7 @@ from agent.storage.drivers import restic_repair
 from agent.storage.environment import Environment
 from agent.tasks.handle import run_as
 from kvorum.config.backup import BackupOptions
-from kvorum.errors import CommandFailed, NotFound, Refused
+from kvorum.errors import CommandFailed, NotFound, Refused, Unreachable
 
 from support import restic
 from support.guest_fakes import FakeHandle, FakeStore, fake_host
@@ -288,3 +288,16 @@ async def test_a_killed_restic_does_not_mark_a_backup_as_damaged(tmp_path, monke
     with pytest.raises(CommandFailed, match="killed"):
         await verifications.read_each(site.host, site.handle, listed, [volid])
     assert [one.verification for one in await verifications.list_backups(site.host, site.storages, "vault")] == [None]
+
+
+async def test_an_opened_repository_stays_readable_while_the_store_is_down(tmp_path):
+    """A live restore runs restic for each disk, and its failure would stop the VM."""
+    site = Site(tmp_path)
+    await site.back_up(1, 1)
+    (snapshot,) = await site.driver.snapshots()
+
+    async def fail(_):
+        raise Unreachable("the config store of this node does not answer")
+
+    site.store.get = fail
+    assert (await site.driver.reader(snapshot, "/")).env["RESTIC_PASSWORD"] == restic.PASSWORD

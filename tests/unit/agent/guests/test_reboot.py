@@ -284,3 +284,17 @@ async def test_shutdown_cancels_reboot_and_guest_stays_stopped(tmp_path: Path, i
     down = (await world.ask("ShutdownGuest", guest_pb2.ShutdownGuestRequest(name="guests/100"), caller)).task
     assert (await world.ended(down), await world.ended(reboot)) == (TaskState.ok, TaskState.cancelled)
     assert world.driver.states == {} and not world.host.rebooting
+
+
+async def test_reboot_waits_for_quorum_after_the_shutdown(driver: FakeDriver) -> None:
+    store = FakeStore({PATH: ""})
+    shutdown = driver.shutdown
+
+    async def lose_quorum(vmid: Vmid, *, timeout_s: float) -> None:
+        await shutdown(vmid, timeout_s=timeout_s)
+        store.is_quorate = False
+        asyncio.get_running_loop().call_later(0.2, setattr, store, "is_quorate", True)
+
+    driver.shutdown = lose_quorum
+    await reboot_guest(fake_host(store, driver=driver), FakeHandle(), VMID)
+    assert len(driver.started) == 1

@@ -3,6 +3,7 @@
 import asyncio
 import errno
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -12,7 +13,7 @@ import pytest
 from agent.guests.inventory import GuestKind
 from agent.guests.power import FINISH_REBOOT
 from agent.hypervisors.driver import RunState
-from agent.migration import source, target_recovery
+from agent.migration import offline, source, target_recovery
 from agent.migration.preflight import MigrationSpec
 from agent.migration.records import IncomingMigration, OutgoingMigration
 from agent.migration.source import PreparedTarget
@@ -38,6 +39,26 @@ def container_world(tmp_path: Path) -> World:
     world.store.entries.clear()
     world.store._put("nodes/n1/lxc/100.conf", b"rootfs: shared:100/subvol-100-disk-0.subvol\n", placed=True)
     return world
+
+
+@pytest.mark.parametrize(("before", "starts"), [("_precopy", 0), ("move_config", 1)])
+async def test_container_runs_after_a_long_outage(tmp_path: Path, monkeypatch, before, starts) -> None:
+    world = container_world(tmp_path)
+    step = offline._precopy if before == "_precopy" else partial(source.move_config, limit_s=0)
+
+    async def lose_quorum(*given, **named):
+        world.store.is_quorate = False
+        asyncio.get_running_loop().call_later(0.5, setattr, world.store, "is_quorate", True)
+        return await step(*given, **named)
+
+    monkeypatch.setattr(offline, before, lose_quorum)
+    monkeypatch.setattr(offline, "SHORT_OUTAGE_S", 0)
+    monkeypatch.setattr("agent.tasks.live.SHORT_OUTAGE_S", 0)
+    runner = TaskRunner("n1", tmp_path / "tasks")
+    spec = MigrationSpec(VMID, NodeName("n2"), restart=True)
+    upid = runner.start("vzmigrate", "100", "root@pam", lambda handle: migrate_guest(world.outgoing, handle, spec))
+    assert (await runner.wait(upid, timeout_s=5)).state is TaskState.failed
+    assert (len(world.source.started), world.source.states) == (starts, {VMID: RunState.running})
 
 
 async def test_cancel_during_shutdown_restarts_container(tmp_path: Path) -> None:
