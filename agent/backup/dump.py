@@ -410,6 +410,7 @@ async def _restart(context: OperationContext, handle: TaskHandle, vmid: Vmid, ma
 
 async def _release(context: OperationContext, handle: TaskHandle, file: GuestFile, markers: Path) -> None:
     """End the export at once, and finish the backup when the store is available."""
+    began_s = time.monotonic()
     try:
         if isinstance(driver := context.drivers[file.kind], BlockJobs):
             async with context.queue.queue_slot(file.vmid, "finish backup"):
@@ -417,6 +418,9 @@ async def _release(context: OperationContext, handle: TaskHandle, file: GuestFil
     finally:
         # Outside the queue, so that the guest can be stopped meanwhile.
         await retrying(handle.log, context.inventory.catch_up)
+        is_stop_requested = context.stop_requests.get(file.vmid, 0.0) > began_s
+        if is_stop_requested and (await context.observe(file)).state is RunState.stopped:
+            (markers / _RESTART).unlink(missing_ok=True)
         await _finish(context, handle, file.vmid, markers)
 
 

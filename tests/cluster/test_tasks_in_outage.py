@@ -63,20 +63,26 @@ def test_guests_and_configs_agree_afterwards(fault):
         client.tasks.wait(client.backups.create({"vmid": str(BACKED_UP), "storage": "local", "bwlimit": "100000"}))
 
 
+def hold_stop_backup(node, client):
+    """Start a backup in mode stop, which waits before it restarts the VM until /run/held is removed."""
+    hook = node.path("/run/hook")
+    hook.write_text(
+        '#!/bin/sh\n[ "$1" != pre-restart ] || touch /run/held\nwhile [ -e /run/held ]; do sleep 0.1; done\n'
+    )
+    hook.chmod(0o755)
+    client.tasks.wait(client.guests.create(BACKED_UP, GUEST_KIND_VM, micro("local")))
+    client.tasks.wait(client.guests.start(BACKED_UP))
+    beat_after(client, BACKED_UP, 0)
+    upid = client.backups.create({"vmid": str(BACKED_UP), "storage": "local", "mode": "stop", "script": "/run/hook"})
+    until(node.path("/run/held").exists, "the hook")
+    return upid
+
+
 @pytest.mark.soak
 @pytest.mark.parametrize("is_agent_restarted", [False, True])
 def test_a_vm_that_its_backup_has_stopped_runs_again(is_agent_restarted):
     with cluster_lab("outage", 1) as lab, client_of(node := lab.node("n1")) as client:
-        hook = node.path("/run/hook")
-        hook.write_text(
-            '#!/bin/sh\n[ "$1" != pre-restart ] || touch /run/held\nwhile [ -e /run/held ]; do sleep 0.1; done\n'
-        )
-        hook.chmod(0o755)
-        client.tasks.wait(client.guests.create(BACKED_UP, GUEST_KIND_VM, micro("local")))
-        client.tasks.wait(client.guests.start(BACKED_UP))
-        beat_after(client, BACKED_UP, 0)
-        client.backups.create({"vmid": str(BACKED_UP), "storage": "local", "mode": "stop", "script": "/run/hook"})
-        until(node.path("/run/held").exists, "the hook")
+        hold_stop_backup(node, client)
         node.stop_unit("clusterfs")
         node.path("/run/held").unlink()
         until(lambda: "None" in virsh(node, "domjobinfo", BACKED_UP), "the end of the export")
@@ -86,3 +92,16 @@ def test_a_vm_that_its_backup_has_stopped_runs_again(is_agent_restarted):
         node.wait_ready(["clusterfs", "agent"])
         until(lambda: "running" in virsh(node, "domstate", BACKED_UP), "the VM to run")
         until(lambda: "lock" not in client.guests.get(BACKED_UP).config, "the end of the lock")
+
+
+@pytest.mark.soak
+def test_a_vm_that_a_user_stops_while_its_backup_waits_stays_off():
+    with cluster_lab("outage", 2) as lab, client_of(node := lab.node("n1")) as client:
+        backup = hold_stop_backup(node, client)
+        lab.cut("n1")
+        node.path("/run/held").unlink()
+        until(lambda: "None" in virsh(node, "domjobinfo", BACKED_UP), "the end of the export")
+        client.tasks.wait(client.guests.stop(BACKED_UP))
+        lab.heal()
+        until(lambda: client.tasks.get(backup).state != TASK_STATE_RUNNING, "the backup's task")
+        assert (state(client, BACKED_UP), client.guests.get(BACKED_UP).config.get("lock")) == ("stopped", None)
