@@ -1,6 +1,6 @@
 """Deletion and download of volumes, with checks that no guest is using them."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from contextlib import suppress
 
 from agent.hypervisors.driver import RunState
@@ -59,6 +59,14 @@ async def free_if_unreferenced(context: OperationContext, volid: Volid) -> None:
     """
     with suppress(VolumeInUse):
         await (await context.storages()).free(volid)
+
+
+async def free_abandoned(context: OperationContext, arguments: Mapping[str, str]) -> None:
+    """Free the volume of a task that ended long ago, unless a task on another node may have reused its name."""
+    volid = Volid(arguments["volid"])
+    if (owner := await owner_of(context, volid)) not in (None, context.node()):
+        raise Refused(f"its guest is now on {owner}", remedy="delete the volume there if nothing uses it")
+    await free_if_unreferenced(context, volid)
 
 
 async def free_or_warn(

@@ -21,7 +21,7 @@ from agent.guests.inventory import GuestFile, GuestKind, Inventory, parse_guest_
 from agent.guests.liveness import watched
 from agent.guests.power import END_LATE_START, FINISH_REBOOT, finish_reboot, resume_ha_containers
 from agent.guests.reservation import REMOVE_CONFIG, remove_reserved
-from agent.guests.volume_access import free_if_unreferenced
+from agent.guests.volume_access import free_abandoned
 from agent.guests.volume_allocation import FREE_VOLUME
 from agent.guests.volume_users import ClusterGuests
 from agent.hypervisors.capabilities import NicHook
@@ -50,7 +50,7 @@ from clusterfs.change_counter import ChangeCounterReader
 from ha import lease_state
 from kvorum.config.properties import parse_bool
 from kvorum.errors import InvalidInput, KvorumError, NotFound, Refused, Unreachable
-from kvorum.ids import NodeName, NodeUid, Vmid, Volid
+from kvorum.ids import NodeName, NodeUid, Vmid
 from kvorum.upid import worker_type
 from kvorum.v1 import replica_pb2
 
@@ -147,7 +147,7 @@ class GuestRuntime:
         self.deletion_hooks: list[DeletionHook] = []
         self._undo_handlers: dict[str, UndoHandler] = {}
         self._undo_needs_quorum: set[str] = set()
-        self.add_undo(FREE_VOLUME, self._free_volume, needs_quorum=True)
+        self.add_undo(FREE_VOLUME, partial(free_abandoned, self.host), needs_quorum=True)
         self.add_undo(REMOVE_CONFIG, self._remove_config, needs_quorum=False)
 
     def add_nic_hook(self, hook: NicHook) -> None:
@@ -368,9 +368,6 @@ class GuestRuntime:
         await self._until_done(f"resuming the reboot of guest {arguments['vmid']}", begin)
         # Yield so that the new task records its own undo step before the old one is removed.
         await asyncio.sleep(0)
-
-    async def _free_volume(self, arguments: Mapping[str, str]) -> None:
-        await free_if_unreferenced(self.host, Volid(arguments["volid"]))
 
     async def _remove_config(self, arguments: Mapping[str, str]) -> None:
         if place := parse_guest_path(arguments["path"]):

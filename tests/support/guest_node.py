@@ -6,7 +6,7 @@ from agent.guests.clone import REMOVE_CLONED_FIREWALL, remove_cloned_firewall
 from agent.guests.quiesce import RELEASE_GUEST, release_guest
 from agent.guests.reservation import REMOVE_CONFIG, remove_reserved
 from agent.guests.templates import FINISH_TEMPLATE, finish_template
-from agent.guests.volume_access import free_if_unreferenced
+from agent.guests.volume_access import free_abandoned
 from agent.guests.volume_allocation import FREE_VOLUME
 from agent.snapshots.maintenance import recover
 from agent.storage import Storages
@@ -104,7 +104,7 @@ class GuestNode:
             REMOVE_CLONED_FIREWALL: remove_cloned_firewall,
             RELEASE_GUEST: release_guest,
             FINISH_TEMPLATE: finish_template,
-            FREE_VOLUME: lambda host, given: free_if_unreferenced(host, given["volid"]),
+            FREE_VOLUME: free_abandoned,
             REMOVE_CONFIG: lambda host, given: remove_reserved(host, given["path"]),
         }
         for recorded in reversed(self._recorded):
