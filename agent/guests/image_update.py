@@ -16,12 +16,13 @@ from agent.hypervisors.lxc import oci
 from agent.hypervisors.lxc.setup.tree import RootTree
 from agent.storage.sources import local_path
 from agent.tasks import TaskHandle
+from agent.tasks.outage import retrying
 from agent.tasks.queue import TASK_QUEUE_TIMEOUT_S
 from kvorum.config import GuestConfig
 from kvorum.config.guest import UNUSED_KEY
 from kvorum.config.options import is_enabled
 from kvorum.config.pending import pending_changes
-from kvorum.errors import InvalidInput, NotFound, Refused, Timeout
+from kvorum.errors import InvalidInput, KvorumError, NotFound, Refused, Timeout
 from kvorum.ids import Vmid, Volid, parse_volid
 
 from .container_image import fill_root
@@ -73,6 +74,7 @@ async def update_image(context: OperationContext, handle: TaskHandle, vmid: Vmid
         config = track_unused(file, config.set(PREVIOUS_KEY, _recorded(file.config, identity)))
         # The container has kept running while the image was unpacked.
         if was_running := await _is_running(context, file):
+            await context.still_own(file)
             await run_hook(context, handle, file, "pre-stop")
             handle.progress(-1.0, "shutdown")
             try:
@@ -80,8 +82,14 @@ async def update_image(context: OperationContext, handle: TaskHandle, vmid: Vmid
             except Timeout as error:
                 remedy = f"its program may ignore the signal; run 'kvorum ct stop {vmid}', and then update it"
                 raise Timeout(error.message, remedy=remedy) from error
-            await deactivate_guest(file, await context.storages())
-        written = await irreversibly(context.rewrite(file, config, reason="replace the image"))
+        try:
+            if was_running:
+                await deactivate_guest(file, await context.storages())
+            written = await irreversibly(context.rewrite(file, config, reason="replace the image"))
+        except KvorumError:
+            if was_running:
+                await start_now(context, handle, await retrying(handle.log, lambda: context.own_unlocked(vmid, handle)))
+            raise
         handle.commit()
         rollback = f"'kvorum ct update-image {vmid} --rollback'"
         if identity:

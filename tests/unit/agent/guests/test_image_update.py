@@ -1,5 +1,6 @@
 """`ct update-image` on directory storage, with a fake hypervisor."""
 
+import asyncio
 import shutil
 
 import pytest
@@ -84,3 +85,27 @@ async def test_a_program_that_ignores_the_shutdown_keeps_its_image(tmp_path):
         await node.run(update_image, 100, TEMPLATE)
     assert "kvorum ct stop 100" in caught.value.remedy
     assert node.config()["entrypoint"] == "old"
+
+
+@pytest.mark.parametrize("step", ["unpacking", "shutdown"])
+@pytest.mark.parametrize("fault", ["outage", "edit"])
+async def test_a_container_runs_on_its_old_image_if_the_config_cannot_be_written(tmp_path, monkeypatch, step, fault):
+    node = await container(tmp_path)
+    node.driver.states[100] = RunState.running
+    owner, name = (image_update, "fill_root") if step == "unpacking" else (node.driver, "shutdown")
+    original = getattr(owner, name)
+
+    async def interfere(*given, **named):
+        if fault == "edit":
+            await node.host.change(await node.host.own(100), lambda one: one.set("hostname", "new"), reason="test")
+        else:
+            node.store.is_quorate = False
+            if step == "shutdown":
+                asyncio.get_running_loop().call_later(1, setattr, node.store, "is_quorate", True)
+        return await original(*given, **named)
+
+    monkeypatch.setattr(owner, name, interfere)
+    with pytest.raises(KvorumError):
+        await node.run(update_image, 100, TEMPLATE)
+    assert (await node.driver.observe(100)).state is RunState.running
+    assert node.config()["entrypoint"] == "old" and not node.handle.is_committed
