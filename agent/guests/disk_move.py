@@ -145,8 +145,9 @@ async def settle_move(context: OperationContext, arguments: Mapping[str, str]) -
         log.warning("guest %s stopped while %s was moving; keeping %s as an unused disk", file.vmid, key, new)
         return
     driver, size = block_jobs(context, file), await storages.size(new)
-    await driver.abort_block_jobs(file.vmid)
     target = await activate_disk(parse_disk(key, disk.at(new).render(format=None)), file.kind, storages)
+    # The move no longer holds the queue slot, so other jobs may belong to a later task.
+    await driver.abort_mirror(file.vmid, target)
     if await driver.uses_volume(resolve_data(file, storages), target):
         await irreversibly(context.change(file, lambda config: _switched(config, key, new, size), reason=f"move {key}"))
     else:

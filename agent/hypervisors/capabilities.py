@@ -53,6 +53,9 @@ class BlockJobs(Protocol):
     async def abort_block_jobs(self, vmid: Vmid) -> None:
         """Abort all mirror and backup jobs. Does nothing if there are none or the guest is stopped."""
 
+    async def abort_mirror(self, vmid: Vmid, target: Volume) -> None:
+        """Abort the mirror job that writes to `target`, if there is one."""
+
     async def uses_volume(self, guest: Guest, volume: Volume) -> bool:
         """Return whether the disk `volume.key` currently runs on `volume`, to settle an interrupted switch."""
 

@@ -112,6 +112,21 @@ def test_a_task_fails_if_its_guest_crashes(site, operation):
     assert not site.client.guests.get(100).lock and not site.archives()
 
 
+def test_the_cleanup_of_a_move_aborts_only_its_own_job(site):
+    pid = start(site, **THREADS)
+    before = dict(site.client.guests.get(100).config)
+    site.client.disks.move(100, "scsi1", "shared", bytes_per_second=100_000)
+    until(lambda: "<mirror" in site.shell("virsh dumpxml kvorum-100"), "the copy starts")
+    # Stands for the job of a task that gets the guest's queue slot before the cleanup runs.
+    site.shell("virsh blockcopy kvorum-100 vda /srv/shared/other.raw --format raw")
+    site.node.kill_unit("agent")
+    until(lambda: not site.shell("find /srv/shared -name 'vm-100-*'"), "the move is cleaned up")
+    (mirror,) = (line for line in site.shell("virsh dumpxml kvorum-100").splitlines() if "<mirror" in line)
+    assert "other.raw" in mirror
+    assert dict(site.client.guests.get(100).config) == before
+    assert_alive(site, pid)
+
+
 @soak
 def test_a_vm_that_powers_off_is_still_backed_up(site):
     start(site)

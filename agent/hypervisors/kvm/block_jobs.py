@@ -130,6 +130,11 @@ class KvmBlockJobs(LiveDomains):
                     )
                 await asyncio.sleep(POLL_S / 5)
 
+    async def abort_mirror(self, vmid: Vmid, target: Volume) -> None:
+        for disk in (await self._live_xml(vmid)).xpath("devices/disk[mirror]"):
+            if source_of(disk.find("mirror")) == source_of(_disk(target)):
+                await self._change(vmid, methodcaller("blockJobAbort", disk.find("target").get("dev"), 0))
+
     async def uses_volume(self, guest: Guest, volume: Volume) -> bool:
         disk = find_disk(await self._live_xml(guest.vmid), target_of(guest, volume.key))
         return disk is not None and source_of(disk) == source_of(_disk(volume))

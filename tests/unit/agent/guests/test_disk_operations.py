@@ -33,7 +33,7 @@ VM, CT = Vmid(100), Vmid(101)
 class LiveDisks(FakeDriver):
     """Records block jobs. `fails` is `before` or `after` the switch to the mirror."""
 
-    begin_backup = hold_backup_socket = NotImplemented
+    abort_block_jobs = begin_backup = hold_backup_socket = NotImplemented
 
     def __init__(self) -> None:
         super().__init__()
@@ -48,7 +48,7 @@ class LiveDisks(FakeDriver):
         if self.fails:
             raise CommandFailed("connection lost")
 
-    async def abort_block_jobs(self, vmid):
+    async def abort_mirror(self, vmid, target):
         pass
 
     async def uses_volume(self, guest, volume):
