@@ -55,6 +55,8 @@ class GuestCheck(Check):
         self._started_s: dict[Vmid, float] = {}
         # The guests that were seen running here. libvirt also reports a failed start as a crash.
         self._ran: set[Vmid] = set()
+        # The guests that were started or deleted since the last run, so that their findings no longer apply.
+        self._outdated: set[Vmid] = set()
         # When each paused guest was first seen so, in monotonic time.
         self._listed: dict[Vmid, float] = {}
 
@@ -69,6 +71,8 @@ class GuestCheck(Check):
             elif event.action in ("moved", "deleted", "created"):
                 self._started_s.pop(vmid, None)
                 self._ran.discard(vmid)
+            if event.action == "deleted":
+                self._outdated.add(vmid)
             self._recheck(vmid)
 
     async def follow(self, events: AsyncIterator[GuestEvent]) -> None:
@@ -80,6 +84,7 @@ class GuestCheck(Check):
         async for vmid, change in events:
             if change is LifecycleChange.started:
                 self._started_s[vmid] = time.monotonic()
+                self._outdated.add(vmid)
                 self._ran.add(vmid)
             self._recheck(vmid)
 
@@ -87,6 +92,7 @@ class GuestCheck(Check):
         """Check a container that has started or ended. A failed start is not reported."""
         if change is Change.started:
             self._started_s[vmid] = time.monotonic()
+            self._outdated.add(vmid)
         self._ran.add(vmid)
         self._recheck(vmid)
 
@@ -106,6 +112,8 @@ class GuestCheck(Check):
         except BaseException:
             self._changed = None
             raise
+        previous = [one for one in previous if int(one.key) not in self._outdated]
+        self._outdated.clear()
         found = [] if changed is None else [one for one in previous if int(one.key) not in changed]
         before, at_s = self._listed, time.monotonic()
         self._listed = {} if changed is None else {vmid: before[vmid] for vmid in before.keys() - changed}

@@ -156,6 +156,7 @@ def container(lab, client):
     yield one
     one.do("stop")
     one.do("delete")
+    until(lambda: not one.crashes(), "the end of a deleted container's problem", max_wait_s=10)
 
 
 def test_a_killed_container_is_a_problem_until_it_is_started(container):

@@ -16,6 +16,7 @@ from agent.health.cluster_checks import BackupCheck, ConfigCheck
 from agent.health.node_checks import GuestCheck
 from agent.hypervisors.driver import STOPPED, ObservedState, RunState
 from agent.hypervisors.kvm.driver import GuestEvent, LifecycleChange
+from agent.hypervisors.lxc.exits import Change
 from clusterfs import cluster_time
 from clusterfs.state.commands import Delete
 
@@ -158,3 +159,29 @@ async def test_a_vm_that_pauses_or_crashes_between_two_samples_is_found(store, c
     await check.follow(events())
     assert check.wake.is_set()
     assert [one.id for one in (await check.run([])).findings] == [f"guest-{change}/100"]
+
+
+@pytest.mark.parametrize("what", ["replaced", "started"])
+async def test_a_crash_ends_although_the_check_sees_only_a_stopped_guest(store, what):
+    host = store.host
+    host.drivers = {GuestKind.vm: SimpleNamespace(observe_all=AsyncMock(return_value={}))}
+    host.observe = AsyncMock(return_value=STOPPED)
+    host.exits = {100: (time.monotonic(), True)}
+    host.stop_requests = {}
+    check = GuestCheck(host)
+    check.on_container(100, Change.crashed)
+    (crash,) = (await check.run([])).findings
+    if what == "replaced":
+        for action in ("deleted", "created"):
+            check.on_event(ClusterEvent(Kind.guest, action, "100", "n1"))
+    else:
+        host.exits.clear()
+        check.on_container(100, Change.started)
+    assert (await check.run([crash])).findings == []
+
+    check.on_container(100, Change.started)
+    host.exits[100] = time.monotonic(), True
+    check.on_container(100, Change.crashed)
+    assert (await check.run([])).findings == [crash]
+    check.reset()
+    assert (await check.run([crash])).findings == [crash]
