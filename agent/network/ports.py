@@ -135,16 +135,26 @@ def _mtu_commands(port: str, bridge: str) -> list[str]:
     return [f"link set dev {port} mtu {mtu}"] if mtu != links.attribute(port, "mtu") else []
 
 
+def _address_commands(port: str, bridge: str) -> list[str]:
+    """Pin a bridge's MAC address if guests would change it, because a bridge adopts the lowest one of its ports.
+
+    `hwaddress` is not enough: ifupdown2 does not set an address that the bridge has already adopted.
+    """
+    address = links.attribute(bridge, "address")
+    is_pinned = links.attribute(bridge, "addr_assign_type") == _ADDRESS_IS_SET
+    if is_pinned or (_uplinks(bridge) and address < links.attribute(port, "address")):
+        return []
+    address = address if address.strip("0:") else f"02:{secrets.token_bytes(5).hex(':')}"
+    return [f"link set dev {bridge} address {address}"]
+
+
 async def _join_linux_bridge(port: str, bridge: str, tag: int, trunks: Sequence[str]) -> None:
     is_aware = links.is_vlan_aware(bridge)
     target = await _vlan_bridge(bridge, tag) if tag and not is_aware else bridge
     is_moving = is_aware or links.master(port) != target
     commands = [f"link set dev {port} {change}" for change in ("down", "nomaster") if is_moving]
-    # A bridge adopts the lowest MAC address of its ports, so the guests' gateway would change as they come and go.
-    if target == bridge and links.attribute(bridge, "addr_assign_type") != _ADDRESS_IS_SET and not _uplinks(bridge):
-        address = links.attribute(bridge, "address")
-        address = address if address.strip("0:") else f"02:{secrets.token_bytes(5).hex(':')}"
-        commands.insert(0, f"link set dev {bridge} address {address}")
+    if target == bridge:
+        commands[:0] = _address_commands(port, bridge)
     commands += _mtu_commands(port, bridge)
     await links.batch("ip", commands + [f"link set dev {port} master {target}"] * is_moving)
     if is_aware:

@@ -112,6 +112,22 @@ def test_guests_get_their_bridges_mtu_and_never_change_it(cluster):
         client.tasks.wait(client.guests.start(113))
 
 
+@pytest.mark.parametrize(("kind", "vmid"), [("vm", 114), ("ct", 115)])
+def test_a_bridge_keeps_its_uplinks_mac_address_when_a_lower_one_joins(cluster, kind, vmid):
+    api, client, n1, _ = cluster
+    highest = "fe:ff:ff:ff:ff:ff"
+    bridge = f"high{vmid}"
+    n1.run(["ip", "link", "add", bridge, "up", "type", "bridge"])
+    n1.run(["ip", "link", "add", f"nic{vmid}", "address", highest, "master", bridge, "type", "veth"])
+    assert sysfs(n1, f"{bridge}/address") == highest
+    if kind == "vm":
+        client.tasks.wait(api.nodes("n1").qemu.post(vmid=vmid, memory=16, net0=f"virtio,bridge={bridge}", start=1))
+    else:
+        start(client, vmid, f"bridge={bridge}")
+    assert sysfs(n1, f"{bridge}/address") == highest
+    client.tasks.wait(client.guests.stop(vmid))
+
+
 def interfaces(node):
     return node.run(["cat", "/etc/network/interfaces"]).stdout
 
