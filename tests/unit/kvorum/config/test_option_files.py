@@ -1,7 +1,7 @@
 """datacenter.cfg and the node config: one table for reading, checking and editing."""
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from agent.access.authn.webauthn import RelyingParty
@@ -60,6 +60,7 @@ def test_no_content_breaks_a_reader(content):
 
 
 @given(lines())
+@example("notify: replication=0,fencing=0")
 def test_the_api_refuses_what_the_check_calls_an_error(line):
     key, _, value = line.partition(": ")
     try:
@@ -67,7 +68,7 @@ def test_the_api_refuses_what_the_check_calls_an_error(line):
     except InvalidInput:
         assert causes(line.encode())
     else:
-        assert causes(content) == [(1, True, warning) for warning in warnings]
+        assert causes(content) == [(1, True, warning) for warning in sorted(warnings)]
 
 
 def test_a_mistake_affects_only_its_sub_option():
