@@ -23,6 +23,7 @@ from .cluster import DATA, TIMEOUT_S, Ceph, wait_for, write_keyring
 from .host import Volume
 
 VOLUME_S = 1200.0
+SHORT_RECOVERY_S = 120.0
 _KEY = re.compile(r"[A-Za-z0-9+/]{38,}==?")
 _SURE = {"force": True, "yes_i_really_mean_it": True}
 # The disk and size in bytes of the `db` and `wal` volumes.
@@ -192,15 +193,33 @@ async def delete(ceph: Ceph, handle: TaskHandle, request: pb.DeleteCephOsdReques
             await _erase(volumes)
 
 
+async def _wait_until_safe_to_stop(ceph: Ceph, handle: TaskHandle, daemon: str) -> None:
+    """Wait briefly until Ceph is clean and can do without an OSD. Raises Refused.
+
+    Ceph's status shows a change only seconds later, so a recovery can begin after the caller has seen it clean.
+    """
+
+    async def is_safe() -> bool:
+        if problem := rules.recovery_problem(await ceph.ask("status")):
+            raise Refused(problem)
+        await daemons.require_ok_to_stop(ceph, [daemon])
+        return True
+
+    handle.progress(-1.0, f"waiting up to {SHORT_RECOVERY_S:g} s until Ceph can do without {daemon}")
+    try:
+        await wait_for(is_safe, "Ceph", timeout_s=SHORT_RECOVERY_S)
+    except Timeout as error:
+        raise Refused(f"cannot replace {daemon} while it runs: {error.message}", remedy=daemons.FORCE) from error
+    handle.progress(-1.0, f"replace {daemon}")
+
+
 async def _stop_for_replacement(ceph: Ceph, handle: TaskHandle, osd: rules.Json) -> None:
     """Stop an OSD if the others hold all its data. `safe-to-destroy` alone would need a host to spare."""
     daemon = f"osd.{osd['osd']}"
     if "destroyed" in osd["state"] or not await reports.refusal(ceph, "destroy", daemon):
         return
     if osd["up"]:
-        if problem := rules.recovery_problem(await ceph.ask("status")):
-            raise Refused(f"cannot replace {daemon} while it runs and {problem}", remedy=daemons.FORCE)
-        await daemons.require_ok_to_stop(ceph, [daemon])
+        await _wait_until_safe_to_stop(ceph, handle, daemon)
         await host.systemctl("stop", host.unit(daemon))
         handle.undo(partial(daemons.start, ceph, handle, [daemon]))
         await daemons.wait_until_running(ceph, [daemon], is_running=False)

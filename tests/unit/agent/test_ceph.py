@@ -8,13 +8,13 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from msgspec.structs import replace
 
-from agent.ceph import conf, rules, upkeep
+from agent.ceph import conf, osds, rules, upkeep
 from agent.ceph.cluster import Answer
 from agent.ceph.plan import DiskFacts, Existing, HostFacts, make_plan, with_defaults
 from agent.update.plan import Options
 from agent.update.readiness import ClusterFacts, cluster_blockers, reboot_blockers
 from gateway.shell.formats import format_result
-from kvorum.errors import InvalidInput, Timeout
+from kvorum.errors import InvalidInput, Refused, Timeout
 from kvorum.v1 import ceph_pb2 as pb
 
 GIB = 1 << 30
@@ -217,6 +217,25 @@ async def test_a_task_that_waits_for_the_data_does_not_wait_for_a_dead_monitor(m
     ceph.ask.return_value = status("active+degraded", checks=["MON_DOWN"])
     with pytest.raises(Timeout, match="not clean"):
         await upkeep.wait_for_recovery(ceph, Mock())
+
+
+@pytest.mark.parametrize(("state", "verdict"), [("peering", ""), ("active+clean", "unsafe")])
+async def test_replacing_a_running_osd_waits_for_a_short_recovery_only(monkeypatch, state, verdict):
+    monkeypatch.setattr("agent.ceph.cluster.POLL_S", 0)
+    monkeypatch.setattr(osds.reports, "refusal", AsyncMock(return_value="it holds data"))
+    monkeypatch.setattr(osds.host, "systemctl", AsyncMock(side_effect=InterruptedError))
+
+    async def stop():
+        monkeypatch.setattr(upkeep, "stop_refusal", AsyncMock(side_effect=[verdict, ""]))
+        ceph = Mock(ask=AsyncMock(side_effect=[status(state), status("active+clean")]))
+        await osds._stop_for_replacement(ceph, Mock(), {"osd": 3, "up": 1, "state": []})
+
+    with pytest.raises(InterruptedError):
+        await stop()
+    monkeypatch.setattr(osds, "SHORT_RECOVERY_S", -1)
+    with pytest.raises(Refused, match=verdict or "not clean"):
+        await stop()
+    osds.host.systemctl.assert_awaited_once_with("stop", osds.host.unit("osd.3"))
 
 
 def test_a_down_osd_may_hold_the_only_copy():
