@@ -14,7 +14,7 @@ from kvorum.config.guest import default_key
 from kvorum.errors import ConfigError
 from kvorum.ids import Vmid, Volid
 
-from .disk_config import is_disk_key
+from .disk_config import is_disk_key, is_owned
 from .inventory import GuestFile, GuestKind, per_version
 
 # Non-disk keys that reference volumes: snapshot memory state, hook scripts and cloud-init snippets.
@@ -41,6 +41,12 @@ class VolumeUse:
 
 def uses_of_storage(files: Iterable[GuestFile], storage: str) -> list[VolumeUse]:
     return [use for file in files for use in _uses(file, f"{storage}:") if use.volid.startswith(f"{storage}:")]
+
+
+def lent_volumes(files: Iterable[GuestFile], owner: Vmid) -> set[Volid]:
+    """Return the volumes that are named after a guest and that other guests refer to by volume ID."""
+    uses = (use for file in files if file.vmid != owner for use in _uses(file, str(owner)))
+    return {use.volid for use in uses if is_owned(use.volid, owner)}
 
 
 def format_uses(uses: Iterable[VolumeUse]) -> str:

@@ -19,6 +19,7 @@ from agent.guests.delete import delete_guest
 from agent.guests.former_guests import FormerGuest
 from agent.guests.inventory import GuestKind
 from agent.guests.orphans import delete_orphan
+from agent.guests.update import update_guest
 from agent.guests.volume_access import remove_volume
 from agent.services.guests.new_guest import checked_reservation
 from agent.storage import Storages
@@ -146,12 +147,15 @@ async def test_ids_with_volumes_or_replicas_left_are_avoided(tmp_path):
     assert 100 in await identity.ids_with_data(node.host)
 
 
-async def test_another_team_cannot_take_an_id_whose_volume_was_kept(tmp_path, monkeypatch):
+@pytest.mark.parametrize("is_erased_first", [False, True])
+async def test_another_team_cannot_take_an_id_whose_volume_was_kept(tmp_path, monkeypatch, is_erased_first):
     node = Node(tmp_path)
     await create(node, "a")
     volid = await node.disk(b"secret", storage="nas")
     for vmid in (100, 101):
         node.guest(f"scsi0: {volid}\n", vmid)
+    if is_erased_first:
+        await node.run(update_guest, 100, {}, ["scsi0"], erase=True)
     await node.run(delete_guest, 100, hooks=[remove_permissions])
     index = cache.read({path: (await load(node.store, path))[0] for path in cache.FILES}).acl_index
 
@@ -169,6 +173,14 @@ async def test_another_team_cannot_take_an_id_whose_volume_was_kept(tmp_path, mo
     await take("all")
     node.storages.path(volid).unlink()
     await take("b")
+
+
+async def test_the_volumes_of_a_similar_id_do_not_reserve_an_id(tmp_path):
+    node = Node(tmp_path)
+    node.guest(f"scsi0: {await node.disk(b'a', storage='plain')}\n")
+    node.guest("scsi0: plain:1000/vm-1000-disk-0.raw\nide2: plain:iso/vm-100-disk-0.iso,media=cdrom\n", 1000)
+    await node.run(delete_guest, 100)
+    assert not await identity.with_volumes_left(node.host, 100)
 
 
 async def test_an_earlier_guests_backups_are_not_recorded_for_the_next(node):
