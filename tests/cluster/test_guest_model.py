@@ -59,6 +59,20 @@ def test_a_short_run(cluster, seed, steps):
     guest_model.run(cluster, seed=seed, steps=steps, cancels=False)
 
 
+def test_an_erased_volume_outlives_its_other_user(cluster):
+    model = Model(cluster, random.Random(1))
+    guest = Guest(VMIDS[0], True, "n1")
+    model.clear()
+    model.wait(cluster.client.guests.create(guest.vmid, GUEST_KIND_VM, {"scsi0": f"local:{MIB / 2**30}"}))
+    model.guests[guest.vmid] = guest
+    model.settle(guest, {"scsi0": Image.empty(MIB)})
+    model.share(guest)
+    model.edit(guest, "detach scsi0", {}, {}, delete_keys=["scsi0"])
+    model.erase(guest)
+    assert not guest.disks
+    model.finish()
+
+
 @pytest.mark.soak
 @pytest.mark.timeout(0)
 @pytest.mark.parametrize("number", range(len(LONG_RUNS)))

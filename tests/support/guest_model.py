@@ -118,6 +118,8 @@ class Model:
         self.guests, self.history, self.done, self.number = {}, [], Counter(), 0
         # The guest and volume that another guest also refers to.
         self.lent = None
+        # Whether its guest has erased that volume, which then only leaves its config.
+        self.is_lent_erased = False
         # The (node, storage) pairs on which the step may have left a volume.
         self.touched = set()
 
@@ -235,7 +237,7 @@ class Model:
             self.check_process(guest, self.client.guests.get(guest.vmid))
         for node, storage in sorted(self.touched):
             left = [one.volid for one in self.client.storages.orphans(storage, node=node) if one.vmid in VMIDS]
-            assert not left, f"left on {node}"
+            assert not left, f"left on {node}: {left}"
         self.touched.clear()
 
     def touch(self, guest, *storages, node=None):
@@ -459,6 +461,8 @@ class Model:
         key = self.rng.choice(keys)
         freed = [guest.disks[key].volid]
         self.edit(guest, f"erase {key}", {}, guest.contents, freed=freed, refusals=["snapshot"], delete_keys=[key])
+        if self.lent and self.lent[1] in freed and key not in guest.disks:
+            self.is_lent_erased = True
 
     def template(self, guest):
         skip_if(guest.pid or guest.snapshots or self.lent or any(one.is_template for one in self.guests.values()))
@@ -477,7 +481,17 @@ class Model:
 
     def unshare(self, _):
         skip_if(not self.lent)
-        guest, self.lent = self.lent[0], None
+        guest, volid, node = self.lent
+        self.lent = None
         self.note(guest, "delete the other user of its volume")
         self.wait(self.client.guests.delete(BORROWER))
         self.settle(guest, guest.contents)
+        blocks = [guest.disks, *(disks for disks, _ in guest.snapshots.values())]
+        storage = volid.partition(":")[0]
+        is_reachable = node == guest.node or self.client.storages.get(storage).shared
+        is_listed = is_reachable and any(disk.volid == volid for disks in blocks for disk in disks.values())
+        if self.is_lent_erased and not is_listed:
+            # A deletion frees only the guest's own volumes, so this one is left to the administrator.
+            assert volid in [one.volid for one in self.client.storages.orphans(storage, node=node)]
+            self.wait(self.client.volumes.remove(volid, node=node))
+        self.is_lent_erased = False
