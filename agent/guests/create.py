@@ -33,6 +33,7 @@ from .reservation import Reservation
 from .schema import check_config
 from .templates import convert_disks
 from .volume_allocation import VolumeSpec, disk_bytes, make_volumes, plan_volumes
+from .volume_writers import describe_rivals
 
 _NO_ROOTFS = "a container needs a rootfs"
 
@@ -50,7 +51,7 @@ class CreatePlan:
     description: str = ""
     warnings: tuple[str, ...] = ()
     login: RootLogin = NO_LOGIN
-    # Settings that have no effect.
+    # Logged without a warning, which clients would report as a failure.
     notices: tuple[str, ...] = ()
 
     @property
@@ -114,13 +115,14 @@ def plan_create(
 async def check_create(context: OperationContext, plan: CreatePlan, *, start: bool) -> CreatePlan:
     """Check the plan against this node, and return it with warnings and sizes. Raises InvalidInput or NotFound."""
     warnings = await check_resources(context, plan.kind, plan.settings, will_start=start)
+    file = GuestFile(plan.vmid, plan.kind, context.node(), plan.reserved.without("boot", "bootdisk").render(), 0, 0)
     if start and plan.kind is GuestKind.vm:
-        file = GuestFile(plan.vmid, plan.kind, context.node(), plan.reserved.without("boot", "bootdisk").render(), 0, 0)
         require_none(await hardware_obstacles(context, file), f"start guest {plan.vmid}")
     if plan.template:
         await (await context.storages()).describe(Volid(plan.template))
     settings = await with_volume_sizes(await context.storages(), plan.settings, plan.kind, {})
-    return replace(plan, settings=settings, warnings=tuple(warnings))
+    notices = (*plan.notices, *await describe_rivals(context, file))
+    return replace(plan, settings=settings, warnings=tuple(warnings), notices=notices)
 
 
 async def create_guest(

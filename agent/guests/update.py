@@ -32,7 +32,7 @@ from .unused import own_disks, track_unused
 from .vm_start import SUSPENDED, without_saved_state
 from .volume_access import free_or_warn
 from .volume_allocation import VolumeSpec, disk_bytes, make_volumes, plan_volumes
-from .volume_writers import rivals
+from .volume_writers import describe_rivals
 
 # Default queue timeout. It is short because the caller waits synchronously.
 QUEUE_TIMEOUT_S = 15.0
@@ -148,8 +148,7 @@ async def check_update(
     changed = {key: value for key, value in settings.items() if file.config.get(key) != value}
     plan.warnings.extend(await check_resources(context, file.kind, changed))
     if disks := [key for key in changed if is_disk_key(key, file.kind)]:
-        others = await rivals(context, replace(file, text=plan.config.render()), disks)
-        plan.warnings.extend(f"{rival}, so only one of the two can run at a time" for rival in others)
+        plan.warnings.extend(await describe_rivals(context, replace(file, text=plan.config.render()), disks))
     if "template" in plan.changes:
         await check_template_change(context, file, is_template=options.is_enabled(settings, "template"))
     for volid in plan.freed:

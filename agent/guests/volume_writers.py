@@ -86,6 +86,10 @@ async def rivals(context: OperationContext, file: GuestFile, keys: Collection[st
     return found
 
 
+async def describe_rivals(context: OperationContext, file: GuestFile, keys: Collection[str] | None = None) -> list[str]:
+    return [f"{rival}, so only one of the two can run at a time" for rival in await rivals(context, file, keys)]
+
+
 async def activity(context: OperationContext, file: GuestFile) -> Activity:
     """Return what a local guest is doing."""
     # The mark is cleared after the guest has begun to run, so it is read first.

@@ -1,12 +1,15 @@
 """A volume has one writer in the cluster, unless it is raw and all its guests say `shared=1`."""
 
 import asyncio
+import random
 from types import SimpleNamespace
 
 import pytest
 
 from agent.backup.dump import GuestBackup
 from agent.guests import volume_writers
+from agent.guests.create import check_create, create_guest, plan_create
+from agent.guests.inventory import GuestKind
 from agent.guests.power import start_guest
 from agent.guests.update import update_guest
 from agent.storage import Storages
@@ -157,3 +160,12 @@ async def test_the_backup_of_a_stopped_guest_warns_while_another_writes_to_its_d
     assert space.handle.lines[-1] == (
         f"scsi0: guest 101 also writes to {RAW} (scsi1), and it is running on n2, so the backup may be inconsistent"
     )
+
+
+async def test_a_creation_names_the_other_writer(cluster):
+    await cluster.set_up(f"scsi0: {RAW}", "name: other")
+    host = cluster.hosts[101]
+    handle = FakeHandle()
+    plan = plan_create(102, GuestKind.vm, {"scsi1": RAW}, rng=random.Random(0))
+    await create_guest(host, handle, await check_create(host, plan, start=False))
+    assert any(f"scsi1: guest 100 also writes to {RAW}" in line for line in handle.lines)
