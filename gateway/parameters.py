@@ -243,6 +243,8 @@ def _pattern_rule(schema: Schema) -> str:
         rule += ", ending with a letter or digit"
     if length := re.search(r"\]\{([0-9]+),([0-9]+)\}$", schema.pattern):
         rule += f" ({int(length[1]) + 1} to {int(length[2]) + 1} characters)"
+    elif re.fullmatch(r"(\[[^]]+\]){2}\*\[[^]]+\]", schema.pattern):
+        rule += " (at least 2 characters)"
     return rule
 
 

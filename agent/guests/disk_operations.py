@@ -59,7 +59,7 @@ def find_disk(file: GuestFile, key: str, *, expected_version: int = 0, for_resiz
     if is_common_content(disk.volid) or not (for_resize or is_owned(disk.volid, file.vmid)):
         raise Unsupported(
             f"{key}: {disk.volid} is not owned by this guest",
-            remedy="choose a disk that the guest owns; other guests may be using this one",
+            remedy="choose a disk that the guest owns, or attach a copy made with 'kvorum volume copy'",
         )
     pending: Mapping[str, str] = file.config.section(PENDING) or {}
     if any(disk.volid in value for name, value in pending.items() if not (for_resize and name == key)):

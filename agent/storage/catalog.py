@@ -176,7 +176,7 @@ def _invalid(entry: Entry) -> ConfigError:
 
 
 def _obstacle(entry: Entry, node: NodeName | None) -> KvorumError | None:
-    options, remedy = entry.options, "use another storage, or change storage.cfg"
+    options = entry.options
     if options.type not in TYPES:
         return Unsupported(
             f"storage '{options.id}' is of type {options.type}, which this version does not support",
@@ -185,7 +185,10 @@ def _obstacle(entry: Entry, node: NodeName | None) -> KvorumError | None:
     if entry.error:
         return _invalid(entry)
     if options.is_disabled:
-        return Refused(f"storage '{options.id}' is disabled", remedy=remedy)
+        return Refused(f"storage '{options.id}' is disabled", remedy="enable it, or use another storage")
     if node is not None and options.nodes and node not in options.nodes:
-        return Refused(f"storage '{options.id}' is not available on node {node}", remedy=remedy)
+        return Refused(
+            f"storage '{options.id}' is not available on node {node}",
+            remedy="add the node to its 'nodes' option, or use another storage",
+        )
     return None

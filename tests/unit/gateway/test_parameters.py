@@ -132,7 +132,11 @@ def test_empty_body_has_no_parameters_for_any_content_type() -> None:
 @pytest.mark.parametrize(
     ("schema", "rule"),
     [
-        (STORAGE, "use only letters, digits and '-_.', starting with a letter, ending with a letter or digit"),
+        (
+            STORAGE,
+            "use only letters, digits and '-_.', starting with a letter, ending with a letter or digit "
+            "(at least 2 characters)",
+        ),
         (NODE, "use only letters, digits and '-', ending with a letter or digit"),
         (text(pattern=ACCOUNT_NAME), "use only letters, digits and '-_', starting with a letter (2 to 64 characters)"),
         (SID, f"the expected format is: {SID.description}"),
