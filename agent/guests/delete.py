@@ -21,7 +21,6 @@ from .trash import deleted_guest
 from .unused import own_disks
 from .volume_access import free_or_warn
 from .volume_allocation import content_of
-from .volume_references import lent_volumes
 
 # Removes what another feature stores about a guest.
 DeletionHook = Callable[[OperationContext, TaskHandle, GuestFile], Awaitable[None]]
@@ -51,9 +50,7 @@ async def delete_guest(
         if purge:
             await change(context.store, removed(file.sid, missing_ok=True), reason=f"delete guest {vmid}")
         kept = await _free_volumes(context, handle, file, unreferenced=unreferenced, to_trash=to_trash)
-        # A volume that was erased while another guest used it is no longer in this config, but still has its ID.
-        lent = lent_volumes(await context.inventory.all(), vmid)
-        await record_deletion(context, handle, file, sorted({*kept, *lent}))
+        await record_deletion(context, handle, file, kept)
         for hook in hooks:
             await hook(context, handle, file)
         # Delete the config last, so that after a crash the guest is still listed and deletion can be retried.

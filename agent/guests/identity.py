@@ -20,7 +20,8 @@ from kvorum.ids import Vmid, Volid
 from . import former_guests
 from .context import OperationContext, Storages
 from .former_guests import PATH, FormerGuest, FormerGuests, owner_at, owner_of_backup
-from .inventory import GuestFile
+from .inventory import GuestFile, next_free
+from .volume_references import uses_by_others
 
 # Has a file for each guest that any node has tried to back up.
 BACKUP_RESULTS = "backup-results/guests"
@@ -36,6 +37,8 @@ async def record_deletion(
 ) -> None:
     """Record a guest and the volumes that are `kept`, before it leaves its pool. Can be repeated."""
     pools = UserConfig.parse((await edit.load(context.store, USER_CFG))[0]).pools.values()
+    # A volume that was erased while another guest used it is no longer in this config, but still has its ID.
+    in_use = {use.volid for use in uses_by_others(await context.inventory.all(), file.vmid)}
     record = FormerGuest(
         vmid=file.vmid,
         generation=file.generation,
@@ -43,7 +46,7 @@ async def record_deletion(
         name=file.display_name[:64],
         pool=next((pool.id for pool in pools if file.vmid in pool.guests), ""),
         has_backups=await _has_backups(context, file.vmid),
-        volumes=tuple(kept),
+        volumes=(*kept, *in_use),
     )
     in_trash = await _ids_in_trash(context)
     await _change(
@@ -97,6 +100,14 @@ async def ids_with_data(context: OperationContext) -> set[int]:
     # A deleted guest's job stays until its target has removed the replica.
     jobs = valid_jobs(SectionConfig.load((await edit.load(context.store, REPLICATION_CFG))[0]))
     return left | {job.vmid for job in jobs} | await _ids_in_trash(context)
+
+
+async def suggest_id(context: OperationContext, taken: set[Vmid], ids: range) -> Vmid:
+    """Return the lowest free ID, preferring one without data. Raises NotFound if all are taken."""
+    avoided = taken | await ids_with_data(context)
+    files = await context.inventory.all()
+    clean = (vmid for vmid in map(Vmid, ids) if vmid not in avoided and not uses_by_others(files, vmid))
+    return next(clean, None) or next_free(taken, ids)
 
 
 async def with_volumes_left(context: OperationContext, vmid: Vmid) -> list[FormerGuest]:

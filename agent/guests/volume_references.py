@@ -43,10 +43,14 @@ def uses_of_storage(files: Iterable[GuestFile], storage: str) -> list[VolumeUse]
     return [use for file in files for use in _uses(file, f"{storage}:") if use.volid.startswith(f"{storage}:")]
 
 
-def lent_volumes(files: Iterable[GuestFile], owner: Vmid) -> set[Volid]:
-    """Return the volumes that are named after a guest and that other guests refer to by volume ID."""
-    uses = (use for file in files if file.vmid != owner for use in _uses(file, str(owner)))
-    return {use.volid for use in uses if is_owned(use.volid, owner)}
+def uses_by_others(files: Iterable[GuestFile], owner: Vmid) -> list[VolumeUse]:
+    """Return other guests' references, by volume ID, to the volumes that are named after a guest ID."""
+    # Parsing is slow, and a bare number such as 2048 is in most configs.
+    directory = f"{owner}/"
+    infix = f"-{owner}-"
+    others = (file for file in files if file.vmid != owner and (directory in file.text or infix in file.text))
+    uses = (use for file in others for use in _uses(file, str(owner)))
+    return [use for use in uses if is_owned(use.volid, owner)]
 
 
 def format_uses(uses: Iterable[VolumeUse]) -> str:

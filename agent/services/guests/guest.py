@@ -24,8 +24,8 @@ from agent.guests.datacenter import load_defaults
 from agent.guests.defaults import assign_mac_addresses
 from agent.guests.delete import check_deletable, delete_guest
 from agent.guests.hooks import watch_poweroffs
-from agent.guests.identity import ids_with_data
-from agent.guests.inventory import GuestFile, GuestKind, next_free
+from agent.guests.identity import suggest_id
+from agent.guests.inventory import GuestFile, GuestKind
 from agent.guests.orphans import check_orphan_deletable, delete_orphan
 from agent.guests.power import (
     SHUTDOWN_TIMEOUT_S,
@@ -407,10 +407,7 @@ class GuestService(GuestRpcService, guest_pb2_grpc.GuestServiceServicer):
             raise AlreadyExists(f"guest {request.vmid} already exists", remedy="choose another ID")
         if request.vmid:
             return pb.GetNextGuestIdResponse(vmid=parse_vmid(request.vmid))
-        try:
-            return pb.GetNextGuestIdResponse(vmid=next_free(taken | await ids_with_data(self._host), ids))
-        except NotFound:
-            return pb.GetNextGuestIdResponse(vmid=next_free(taken, ids))
+        return pb.GetNextGuestIdResponse(vmid=await suggest_id(self._host, taken, ids))
 
     def _plain_task(self, file: GuestFile, verb: str, operation: Callable[..., Awaitable[None]]) -> GuestTask:
         """Return the task for an operation whose only parameter is the guest ID."""

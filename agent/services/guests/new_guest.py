@@ -1,24 +1,27 @@
 """The ID reservation and pool membership that creating, cloning and restoring a guest share."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
 from agent.access.authz.authorizer import current_authorizer
+from agent.access.authz.guest_changes import Needs
 from agent.access.authz.requirements import any_of, perm
 from agent.access.user_edits import Edit, PoolMemberChange, require_pool, update_pool
 from agent.guests.context import OperationContext
+from agent.guests.former_guests import FormerGuest
 from agent.guests.identity import with_volumes_left
 from agent.guests.inventory import GuestFile, GuestKind
 from agent.guests.quotas.pools import GuestChange
 from agent.guests.reservation import Reservation
+from agent.guests.volume_references import uses_by_others
 from agent.store import transaction
 from agent.store.edit import load
 from agent.tasks import TaskHandle, UndoStep
 from kvorum.config import GuestConfig
 from kvorum.config.user_cfg import USER_CFG, Grant, UserConfig
-from kvorum.errors import NotFound
+from kvorum.errors import NotFound, PermissionDenied
 from kvorum.ids import Vmid
 
 LEAVE_POOL = "leave-pool"
@@ -50,11 +53,24 @@ async def checked_reservation(
 
 
 async def _require_right_to_id(context: OperationContext, vmid: Vmid) -> None:
-    """Keep the volumes that a deletion has left under an ID from other teams."""
-    for former in await with_volumes_left(context, vmid):
-        paths = [f"/pool/{former.pool}", "/vms"] if former.pool else ["/vms"]
-        need = any_of(*(perm(path, "VM.Allocate") for path in paths))
-        await current_authorizer().require([(f"ID {vmid}, which still has a deleted guest's volumes", need)])
+    """Keep the volumes that are named after an ID from other teams, since a guest with that ID owns them."""
+    records = await with_volumes_left(context, vmid)
+    try:
+        for need in _needs_of_id(vmid, records, await context.inventory.all()):
+            await current_authorizer().require([need])
+    except PermissionDenied as error:
+        raise PermissionDenied(error.message, remedy="choose another ID", details=error.details) from None
+
+
+def _needs_of_id(vmid: Vmid, records: Sequence[FormerGuest], files: Sequence[GuestFile]) -> Needs:
+    anywhere = perm("/vms", "VM.Allocate")
+    for former in records:
+        need = any_of(perm(f"/pool/{former.pool}", "VM.Allocate"), anywhere) if former.pool else anywhere
+        yield f"ID {vmid}, under which a deleted guest left volumes", need
+    for use in uses_by_others(files, vmid):
+        if not any(use.volid in former.volumes for former in records):
+            need = any_of(perm(f"/vms/{use.vmid}", "VM.Config.Disk"), anywhere)
+            yield f"ID {vmid}, which names a volume of another guest", need
 
 
 def _joined(vmid: Vmid, pool: str) -> Edit:

@@ -147,8 +147,25 @@ async def test_ids_with_volumes_or_replicas_left_are_avoided(tmp_path):
     assert 100 in await identity.ids_with_data(node.host)
 
 
+@pytest.fixture
+def take(monkeypatch):
+    async def take(node, team, vmid=100):
+        index = cache.read({path: (await load(node.store, path))[0] for path in cache.FILES}).acl_index
+        caller = Caller(CallerKind.user, f"{team}@pve")
+
+        async def principal(*_arguments, **_more):
+            return Principal(caller, index, 0)
+
+        monkeypatch.setattr(Authorizer, "principal", principal)
+        with calling_as(caller):
+            await checked_reservation(node.host, vmid, GuestKind.vm, "")
+
+    return take
+
+
+@pytest.mark.parametrize("is_node_removed", [False, True])
 @pytest.mark.parametrize("is_erased_first", [False, True])
-async def test_another_team_cannot_take_an_id_whose_volume_was_kept(tmp_path, monkeypatch, is_erased_first):
+async def test_another_team_cannot_take_an_id_whose_volume_was_kept(tmp_path, take, is_erased_first, is_node_removed):
     node = Node(tmp_path)
     await create(node, "a")
     volid = await node.disk(b"secret", storage="nas")
@@ -156,23 +173,38 @@ async def test_another_team_cannot_take_an_id_whose_volume_was_kept(tmp_path, mo
         node.guest(f"scsi0: {volid}\n", vmid)
     if is_erased_first:
         await node.run(update_guest, 100, {}, ["scsi0"], erase=True)
-    await node.run(delete_guest, 100, hooks=[remove_permissions])
-    index = cache.read({path: (await load(node.store, path))[0] for path in cache.FILES}).acl_index
+    if is_node_removed:
+        await node.run(delete_orphan, file=await node.host.inventory.find(100), hooks=[remove_permissions])
+    else:
+        await node.run(delete_guest, 100, hooks=[remove_permissions])
 
-    async def take(team):
-        async def principal(*_arguments, **_more):
-            return Principal(Caller(CallerKind.user, f"{team}@pve"), index, 0)
-
-        monkeypatch.setattr(Authorizer, "principal", principal)
-        with calling_as(Caller(CallerKind.user, f"{team}@pve")):
-            await checked_reservation(node.host, 100, GuestKind.vm, "")
-
-    with pytest.raises(PermissionDenied, match="ID 100, which still has a deleted guest's volumes"):
-        await take("b")
-    await take("a")
-    await take("all")
+    with pytest.raises(PermissionDenied, match="ID 100, under which a deleted guest left volumes") as caught:
+        await take(node, "b")
+    assert caught.value.remedy == "choose another ID"
+    await take(node, "a")
+    await take(node, "all")
+    # This is also how a directory looks while its file system is not mounted.
     node.storages.path(volid).unlink()
-    await take("b")
+    with pytest.raises(PermissionDenied, match="ID 100, which names a volume of another guest"):
+        await take(node, "b")
+    await node.run(update_guest, 101, {}, ["scsi0"])
+    await take(node, "b")
+
+
+@pytest.mark.parametrize(
+    ("directory", "line"), [("qemu-server", "scsi1: nas:101/data.raw"), ("lxc", "mp0: tank:subvol-101-data,mp=/data")]
+)
+async def test_another_team_cannot_take_an_id_that_only_names_volumes(tmp_path, take, directory, line):
+    node = Node(tmp_path)
+    await node.store.write("user.cfg", f"{USERS}pool:a::100::\npool:b::::\n".encode())
+    await node.store.write(f"nodes/n2/{directory}/100.conf", line.encode())
+
+    with pytest.raises(PermissionDenied, match="ID 101, which names a volume of another guest"):
+        await take(node, "b", 101)
+    await take(node, "a", 101)
+    await take(node, "all", 101)
+    assert await identity.suggest_id(node.host, {100}, range(100, 200)) == 102
+    assert await identity.suggest_id(node.host, {100}, range(100, 102)) == 101
 
 
 async def test_the_volumes_of_a_similar_id_do_not_reserve_an_id(tmp_path):
