@@ -6,8 +6,11 @@ passed through. Everything runs in private namespaces, isolated from the machine
 `run`.
 """
 
+import os
+import signal
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 from lab.images import linux
@@ -16,7 +19,8 @@ from lab.images.newc import Archive
 MODULES = ("virtio_pci", "virtio_scsi", "sd_mod", "virtiofs")
 COMMAND_LINE = "console=ttyS0 quiet no_timer_check tsc=reliable mitigations=off nokaslr panic=-1"
 BEGIN, END = "-- the program begins --", "-- it has ended --"
-LIMIT_S = 400.0
+# Below pytest's limit, which would discard the logs.
+LIMIT_S = 280.0
 
 _INIT = f"""#!/bin/busybox sh
 b=/bin/busybox
@@ -31,7 +35,7 @@ exec </host/dev/null >/host/dev/ttyS0 2>&1
 echo "{BEGIN}"
 $b chroot /host /usr/bin/env PATH=/usr/sbin:/usr/bin:/sbin:/bin PYTHONPATH="$PYTHONPATH" "$PYTHON" /run/program
 echo "{END}"
-$b poweroff -f
+exec $b sleep 3600
 """
 
 _TARGET = """[Global]
@@ -86,17 +90,30 @@ def run(program: str, directory: Path) -> str:
     command = ["unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
     # QEMU becomes PID 1, so its exit kills all other processes.
     command += ["sh", "-c", _MACHINE, "sh", str(directory), str(kernel / "vmlinux"), COMMAND_LINE]
-    ended = subprocess.run(
-        command,
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        timeout=LIMIT_S,
-        check=False,
-    )
-    output = ended.stdout.decode(errors="replace").replace("\r", "")
-    assert BEGIN in output and END in output, f"the machine did not run the program:\n{output}"
+    console = directory / "console.log"
+    deadline_s = time.monotonic() + LIMIT_S
+    with console.open("wb") as log, subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log) as rack:
+        try:
+            while END not in _text(console) and rack.poll() is None and time.monotonic() < deadline_s:
+                time.sleep(0.2)
+        finally:
+            # In an orderly exit, QEMU waits without a limit for the target and for virtiofsd.
+            _kill(rack)
+    output = _text(console)
+    logs = "\n".join(f"{path.name}:\n{_text(path)}" for path in sorted(directory.glob("*.log")))
+    assert BEGIN in output and END in output, f"the machine did not finish the program\n{logs}"
     return output.partition(BEGIN + "\n")[2].partition(END)[0]
+
+
+def _text(path: Path) -> str:
+    return path.read_text(errors="replace")
+
+
+def _kill(rack: subprocess.Popen) -> None:
+    """Kill QEMU rather than `unshare`, which then exits only when all processes are gone."""
+    if rack.poll() is None:
+        found = subprocess.run(["pgrep", "--parent", str(rack.pid)], capture_output=True, check=False)
+        os.kill(int(found.stdout or rack.pid), signal.SIGKILL)
 
 
 def _initrd(kernel: Path, program: str) -> bytes:
@@ -107,7 +124,8 @@ def _initrd(kernel: Path, program: str) -> bytes:
     for name in order.split():
         archive.file(f"lib/{name}.ko", (kernel / "modules" / f"{name}.ko").read_bytes())
     archive.file("modules.order", order.encode())
-    archive.file("program", program.encode())
+    trace = f"import faulthandler; faulthandler.dump_traceback_later({LIMIT_S * 0.75})\n"
+    archive.file("program", (trace + program).encode())
     here = Path(__file__).resolve().parents[2]
     settings = f"export PYTHONPATH={here} PYTHON={sys.executable}\n"
     archive.file("init", _INIT.replace("\nb=", f"\n{settings}b=", 1).encode(), mode=0o755)
