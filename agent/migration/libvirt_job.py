@@ -19,7 +19,7 @@ from lxml import etree  # type: ignore[import-untyped]
 from agent.hypervisors.kvm import nbd
 from agent.hypervisors.kvm.connection import Connection, LibvirtConnection
 from agent.hypervisors.kvm.domain_xml import domain_name
-from agent.migration import domain_log, relays, tunnel
+from agent.migration import aborted_job, domain_log, relays, tunnel
 from kvorum.errors import Cancelled, KvorumError, Locked, NotFound, Refused, Timeout, Unreachable
 from kvorum.ids import NodeUid, Vmid
 
@@ -199,6 +199,8 @@ async def abort(link: LibvirtConnection, vmid: Vmid) -> bool:
         await link.call(lambda c: _lookup(c, vmid).abortJob(), subject=f"guest {vmid}", is_idempotent=True)
     except (NotFound, Refused):
         return False
+    with contextlib.suppress(KvorumError):  # callers abort again while the job lasts
+        await link.call(lambda c: aborted_job.release(_lookup(c, vmid)), subject=f"guest {vmid}", is_idempotent=True)
     return True
 
 

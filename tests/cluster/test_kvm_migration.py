@@ -128,6 +128,28 @@ async def test_cancel_keeps_guest_on_source_and_cleans_target(pair: Pair) -> Non
     assert await pair.target.call("observe_all") == {}
 
 
+async def test_cancel_at_the_switch_over_ends_the_job(pair: Pair) -> None:
+    def virsh(*words):
+        return pair.source.node.run(["virsh", words[0], "kvorum-100", *words[1:]]).stdout
+
+    async def is_paused():
+        return "paused" in await asyncio.to_thread(virsh, "domstate")
+
+    await pair.on_local(filled_mib=2)
+    await pair.source.beats_after(1)
+    # QEMU flushes this drive between pausing the VM and announcing the switch-over, so the abort arrives in between.
+    virsh("qemu-monitor-command", "--hmp", "drive_add 0 if=none,id=slow,driver=null-co,latency-ns=3000000000")
+    virsh("qemu-monitor-command", "--hmp", 'qemu-io slow "write 0 512"')
+    await pair.expect()
+    request, migration = pair.migrate(copied=["sda"])
+    await until(is_paused)
+    await pair.source.call("cancel", request=request)
+    with pytest.raises(Failed, match="TASK_CANCELLED"):
+        await asyncio.wait_for(migration, 30)
+    await goes_on_at_the_source(pair)
+    assert await pair.target.call("observe_all") == {}
+
+
 async def test_guest_stays_on_source_when_target_dies(pair: Pair) -> None:
     await pair.on_local(filled_mib=24)
     await pair.expect()
