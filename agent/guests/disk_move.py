@@ -12,7 +12,7 @@ from functools import partial
 from agent.background import irreversibly
 from agent.storage import transfer
 from agent.storage.naming import ImageFormat
-from agent.tasks import TaskHandle, UndoStep
+from agent.tasks import TaskHandle, UndoStep, rolling_back
 from agent.tasks.outage import SHORT_OUTAGE_S, retrying
 from agent.tasks.queue import TASK_QUEUE_TIMEOUT_S
 from agent.tasks.queue_state import AccessMode
@@ -70,7 +70,7 @@ async def move_disk(
     bytes_per_s: int = 0,
 ) -> None:
     """Move a disk. The old volume becomes an unused disk, unless `deletes_source` is set and nothing else needs it."""
-    async with context.queue.queue_slot(vmid, f"move {key}", timeout_s=TASK_QUEUE_TIMEOUT_S):
+    async with context.queue.queue_slot(vmid, f"move {key}", timeout_s=TASK_QUEUE_TIMEOUT_S), rolling_back(handle):
         file = await context.own_unlocked(vmid, handle)
         disk, old = find_disk(file, key, expected_version=expected_version)
         image_format = await require_movable(context, file, key, storage=storage, image_format=image_format)

@@ -7,7 +7,7 @@ from typing import TypeVar
 from agent.hypervisors.capabilities import BlockJobs
 from agent.hypervisors.driver import RunState
 from agent.storage import filesystem
-from agent.tasks import TaskHandle, UndoStep
+from agent.tasks import TaskHandle, UndoStep, rolling_back
 from agent.tasks.queue import TASK_QUEUE_TIMEOUT_S
 from kvorum.config import GuestConfig
 from kvorum.config.guest import PENDING, Entries
@@ -81,7 +81,7 @@ async def resize_disk(
     authorize: Callable[[GuestFile], Awaitable[None]] | None = None,
 ) -> None:
     """Grow a disk to `size_bytes`, or by that amount with `is_more`. Raises Refused if it would shrink."""
-    async with context.queue.queue_slot(vmid, f"resize {key}", timeout_s=TASK_QUEUE_TIMEOUT_S):
+    async with context.queue.queue_slot(vmid, f"resize {key}", timeout_s=TASK_QUEUE_TIMEOUT_S), rolling_back(handle):
         file = await context.own_unlocked(vmid, handle)
         if authorize is not None:
             await authorize(file)

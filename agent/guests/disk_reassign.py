@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from agent.background import irreversibly
 from agent.storage.naming import without_base
 from agent.storage.users import format_names
-from agent.tasks import TaskHandle, UndoStep
+from agent.tasks import TaskHandle, UndoStep, rolling_back
 from agent.tasks.queue import TASK_QUEUE_TIMEOUT_S
 from kvorum.config import GuestConfig
 from kvorum.config.guest import UNUSED_KEY
@@ -107,7 +107,7 @@ async def reassign_disk(context: OperationContext, handle: TaskHandle, vmid: Vmi
         context.queue.queue_slot(one, f"reassign {spec.key} of guest {vmid}", timeout_s=TASK_QUEUE_TIMEOUT_S)
         for one in sorted((vmid, spec.target_vmid))
     )
-    async with first, second:
+    async with first, second, rolling_back(handle):
         file, storages = await context.own_unlocked(vmid, handle), await context.storages()
         target = await check_reassign(context, file, spec)
         disk, old = find_disk(file, spec.key)

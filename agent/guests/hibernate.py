@@ -7,7 +7,7 @@ from contextlib import suppress
 from agent.hypervisors.capabilities import LiveSnapshots
 from agent.hypervisors.driver import RunState
 from agent.storage.sources import local_path
-from agent.tasks import TaskHandle, UndoStep
+from agent.tasks import TaskHandle, UndoStep, rolling_back
 from agent.tasks.queue import TASK_QUEUE_TIMEOUT_S
 from kvorum.errors import InvalidInput, NotFound, Refused, Unsupported
 from kvorum.ids import Vmid, parse_vmid, parse_volid
@@ -34,7 +34,7 @@ def state_storage(file: GuestFile, storages: Storages) -> str:
 
 
 async def hibernate(context: OperationContext, handle: TaskHandle, vmid: Vmid, storage: str = "") -> None:
-    async with context.queue.queue_slot(vmid, "suspend", timeout_s=TASK_QUEUE_TIMEOUT_S):
+    async with context.queue.queue_slot(vmid, "suspend", timeout_s=TASK_QUEUE_TIMEOUT_S), rolling_back(handle):
         file = await context.own_unlocked(vmid, handle)
         driver, storages, state = (
             context.drivers[file.kind],

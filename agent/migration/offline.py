@@ -67,7 +67,7 @@ async def move_stopped(
         handle.undo(start_again)
     if offers:
         context.records.save(departure)
-        handle.undo(lambda: _undo_copy(context, departure))
+        handle.undo(lambda: settle_offline(context, departure))
     await require_support(host, spec, offers, prepared)
     senders = [volume_sender(context, handle, offer, spec, prepared) for offer in offers]
     if is_restart:
@@ -111,11 +111,6 @@ async def _precopy(file: GuestFile, senders: list[VolumeSender]) -> list[VolumeS
     for sender in senders:
         await (sender.precopy() if sender.offer.volid in used else sender.finish())
     return [sender for sender in senders if sender.offer.volid in used]
-
-
-async def _undo_copy(context: SourceContext, departure: OutgoingMigration) -> None:
-    async with context.host.queue.queue_slot(Vmid(departure.vmid), "migration rollback"):
-        await settle_offline(context, departure)
 
 
 async def settle_offline(context: SourceContext, departure: OutgoingMigration) -> None:

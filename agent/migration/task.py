@@ -11,7 +11,7 @@ from agent.guests.volume_activation import deactivate_guest
 from agent.replication.migration import moving
 from agent.replication.selection import replicated_volumes
 from agent.store import edit
-from agent.tasks import TaskHandle, TaskRunner
+from agent.tasks import TaskHandle, TaskRunner, rolling_back
 from agent.tasks.queue import TASK_QUEUE_TIMEOUT_S
 from ha.config.options import DATACENTER_CFG
 from kvorum.errors import Refused, TaskFailed, Timeout
@@ -61,6 +61,7 @@ async def migrate_guest(
     async with (
         source.slots.acquire(settings.max_workers, lambda text: handle.progress(0.0, text)),
         host.queue.queue_slot(spec.vmid, "migrate", timeout_s=queue_s),
+        rolling_back(handle),
     ):
         file, storages = await host.own_unlocked(spec.vmid, handle), await host.storages()
         settings = for_guest(settings, file.config)

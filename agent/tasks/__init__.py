@@ -6,7 +6,7 @@ Other packages supply the task bodies. This package does not depend on guests, s
 from kvorum.upid import Upid
 
 from .filters import TaskFilter, TaskOutcome
-from .handle import TaskHandle, current_task, fail, notice, report_problem, unused_parameters, warn
+from .handle import TaskHandle, current_task, fail, notice, report_problem, rolling_back, unused_parameters, warn
 from .idempotency import IdempotencyKey
 from .inline import undoing
 from .record import RetentionLimits, TaskRecord, TaskState, UndoStep, Waiting
@@ -31,6 +31,7 @@ __all__ = [
     "fail",
     "notice",
     "report_problem",
+    "rolling_back",
     "undoing",
     "unused_parameters",
     "warn",

@@ -1,7 +1,10 @@
 """The handle that a task body uses to log, report progress and register undo steps."""
 
+import asyncio
 import logging
 import re
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Protocol
 
@@ -93,6 +96,20 @@ def fail(text: str) -> None:
         warn(text)
 
 
+@asynccontextmanager
+async def rolling_back(handle: TaskHandle) -> AsyncIterator[None]:
+    """Roll the task back as soon as the block fails, rather than when its body ends.
+
+    Inside a guest's queue slot, this keeps the next operation from seeing half-undone work.
+    """
+    try:
+        yield
+    except (Exception, asyncio.CancelledError):
+        if isinstance(handle, LiveHandle):
+            await handle.roll_back()
+        raise
+
+
 def run_as(handle: TaskHandle) -> None:
     """Set the current task's handle. No reset is needed because each task body has its own context."""
     _current.set(handle)
@@ -135,3 +152,10 @@ class LiveHandle:
 
     def commit(self) -> None:
         self._task.commit()
+
+    async def roll_back(self) -> None:
+        """Run the rollback to completion, ignoring cancellation so that it is never left half done."""
+        rolling = asyncio.ensure_future(self._task.roll_back())
+        while not rolling.done():
+            with suppress(asyncio.CancelledError):
+                await asyncio.shield(rolling)

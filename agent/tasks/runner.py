@@ -271,8 +271,8 @@ class TaskRunner:
 
     async def _run(self, task: LiveTask, body: Body) -> None:
         state, error = TaskState.ok, ""
+        handle = LiveHandle(task)
         try:
-            handle = LiveHandle(task)
             run_as(handle)
             await body(handle)
         except asyncio.CancelledError:
@@ -284,7 +284,7 @@ class TaskRunner:
             state, error = TaskState.failed, f"unexpected error: {str(problem) or type(problem).__name__}"
         try:
             if state is not TaskState.ok:
-                await self._roll_back(task)
+                await handle.roll_back()
         finally:
             if task.failures and state in (TaskState.ok, TaskState.failed):
                 state, error = TaskState.failed, "; ".join(filter(None, (*task.failures, error)))
@@ -308,15 +308,6 @@ class TaskRunner:
         if self._is_closing:
             return TaskState.interrupted, "the agent was stopped"
         return TaskState.cancelled, CANCELLED
-
-    async def _roll_back(self, task: LiveTask) -> None:
-        """Run the rollback to completion, ignoring cancellation so that it is never left half done."""
-        rolling = asyncio.ensure_future(task.roll_back())
-        while not rolling.done():
-            try:
-                await asyncio.shield(rolling)
-            except asyncio.CancelledError:
-                continue
 
     def _left_behind(self) -> list[TaskRecord]:
         return [record for record in self._records.values() if not record.is_running and not record.is_over]

@@ -150,6 +150,33 @@ async def test_cancel_before_the_arrival_undoes_everything(tmp_path: Path) -> No
     assert world.store.text(HERE) == SHARED
 
 
+async def test_a_queued_task_waits_for_the_rollback(tmp_path, monkeypatch):
+    world = World(tmp_path)
+    runner = TaskRunner("n1", tmp_path / "tasks")
+    abort = world.abort
+
+    async def cancel_first():
+        monkeypatch.setattr(world, "carry", carry)
+        runner.cancel(first)
+        await asyncio.Event().wait()
+
+    async def slow_abort(migration_id):
+        await asyncio.sleep(0.05)
+        await abort(migration_id)
+
+    def migrate():
+        return runner.start("qmigrate", "100", "root@pam", lambda handle: migrate_guest(world.outgoing, handle, SPEC))
+
+    carry = world.carry
+    monkeypatch.setattr(world, "carry", cancel_first)
+    monkeypatch.setattr(world, "abort", slow_abort)
+    first = migrate()
+    second = migrate()
+    assert (await runner.wait(first, timeout_s=5)).state is TaskState.cancelled
+    assert (await runner.wait(second, timeout_s=5)).error == ""
+    assert world.is_at_target() and world.is_clean()
+
+
 async def test_after_the_arrival_cancel_is_refused(tmp_path: Path) -> None:
     world = World(tmp_path)
     runner = TaskRunner("n1", tmp_path / "tasks")
