@@ -43,9 +43,11 @@ def release(domain: Any) -> None:
 def _pending_status(domain: Any) -> str | None:
     """Return QEMU's migration status if the job is in one of the two situations."""
     stats = domain.jobStats()
-    is_outgoing = stats.get("operation") == libvirt.VIR_DOMAIN_JOB_OPERATION_MIGRATION_OUT
-    if not is_outgoing or stats["type"] != libvirt.VIR_DOMAIN_JOB_UNBOUNDED:
+    if stats.get("operation") != libvirt.VIR_DOMAIN_JOB_OPERATION_MIGRATION_OUT:
         return None
     status = str(nbd.execute(domain, "query-migrate").get("status"))
-    is_running = domain.state()[0] == libvirt.VIR_DOMAIN_RUNNING
-    return status if status in (("cancelled", "failed") if is_running else ("cancelling",)) else None
+    if domain.state()[0] != libvirt.VIR_DOMAIN_RUNNING:
+        # A job that has lost its target counts as failed, but still waits for QEMU.
+        return status if status == "cancelling" else None
+    is_active = stats["type"] == libvirt.VIR_DOMAIN_JOB_UNBOUNDED
+    return status if is_active and status in ("cancelled", "failed") else None

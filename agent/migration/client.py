@@ -317,8 +317,8 @@ class LibvirtMover:
     async def has_job(self, vmid: Vmid) -> bool:
         return await libvirt_job.has_job(self._link, vmid)
 
-    async def abort_if_failed(self, vmid: Vmid) -> None:
-        await libvirt_job.abort_if_failed(self._link, vmid)
+    async def abort_job(self, vmid: Vmid) -> None:
+        await libvirt_job.abort(self._link, vmid)
 
     async def wait_for_process(self, vmid: Vmid) -> None:
         """Wait until libvirt has started QEMU for an incoming migration."""

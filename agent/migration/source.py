@@ -162,8 +162,8 @@ class MigrationTransport(Protocol):
     async def has_job(self, vmid: Vmid) -> bool:
         """Return whether the hypervisor is still working on an outgoing migration of the guest."""
 
-    async def abort_if_failed(self, vmid: Vmid) -> None:
-        """End an outgoing migration whose disk copy has failed, which the hypervisor can overlook."""
+    async def abort_job(self, vmid: Vmid) -> None:
+        """Ask the hypervisor to end an outgoing migration, unless its result is already decided."""
 
     def connected(self, target: NodeName, prepared: PreparedTarget) -> AbstractAsyncContextManager["TransferSession"]:
         """Keep the tunnel and disk relay to the target open for the duration of the context."""

@@ -51,14 +51,17 @@ async def recover_outgoing(context: SourceContext) -> None:
 
 
 async def _settle(context: SourceContext, departure: OutgoingMigration) -> None:
+    if departure not in context.records.departures():  # its task has rolled it back meanwhile
+        return
     remove_sockets(departure.migration_id)
     target = context.target(NodeName(departure.target))
     owner, file = await _owner(context, departure)
     if owner is Owner.unknown:
         return
     # libvirt may outlive the agent's task and still complete or roll back the transfer.
-    if await context.mover.has_job(Vmid(departure.vmid)):
-        await context.mover.abort_if_failed(Vmid(departure.vmid))
+    # An abort can resume the guest, so the copy of one that a third node owns is stopped instead.
+    if owner is not Owner.other and await context.mover.has_job(Vmid(departure.vmid)):
+        await context.mover.abort_job(Vmid(departure.vmid))
         return
     driver = context.host.drivers[GuestKind(departure.kind)]
     is_logged = (

@@ -18,6 +18,7 @@ RUNNING = libvirt.VIR_DOMAIN_RUNNING
         (ACTIVE, RUNNING, "cancelled", ["stop", "cont"]),
         (ACTIVE, RUNNING, "failed", ["stop", "cont"]),
         (ACTIVE, libvirt.VIR_DOMAIN_PAUSED, "cancelling", ["migrate-continue"]),
+        (libvirt.VIR_DOMAIN_JOB_FAILED, libvirt.VIR_DOMAIN_PAUSED, "cancelling", ["migrate-continue"]),
         (ACTIVE, libvirt.VIR_DOMAIN_PAUSED, "pre-switchover", []),
         (ACTIVE, RUNNING, "cancelling", []),
         (ACTIVE, RUNNING, "completed", []),

@@ -167,11 +167,10 @@ async def test_recovery_unlocks_a_guest_whose_rollback_had_no_store(tmp_path, mo
     assert world.is_at_source() and world.is_clean()
 
 
-async def test_recovery_aborts_a_job_whose_mirror_has_failed(tmp_path):
+async def test_recovery_aborts_a_job_without_a_task(tmp_path):
     world = World(tmp_path)
     await crash_at(world, tmp_path, world, "finish")
     world.is_job_active = True
-    world.has_failed_mirror = True
     await recover_outgoing(world.outgoing)
     assert not world.is_job_active
 

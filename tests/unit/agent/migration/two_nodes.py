@@ -50,7 +50,6 @@ class World:
         # libvirt's log shows that the migration ended the source process.
         self.is_logged, self.checks_copies = False, True
         self.is_job_active = False
-        self.has_failed_mirror = False
         self.steps: list[str] = []
         self.source_records, self.target_records = MigrationRecords(tmp_path / "out"), MigrationRecords(tmp_path / "in")
         host = fake_host(self.store, driver=self.source, storages=self.source_disks, lease=lease)
@@ -113,9 +112,8 @@ class World:
     async def has_job(self, vmid):
         return self.is_job_active
 
-    async def abort_if_failed(self, vmid):
-        if self.has_failed_mirror:
-            self.is_job_active = False
+    async def abort_job(self, vmid):
+        self.is_job_active = False
 
     @asynccontextmanager
     async def connected(self, target: NodeName, prepared: PreparedTarget) -> AsyncIterator["Carrier"]:
