@@ -19,7 +19,7 @@ from lxml import etree  # type: ignore[import-untyped]
 from agent.hypervisors.kvm import nbd
 from agent.hypervisors.kvm.connection import Connection, LibvirtConnection
 from agent.hypervisors.kvm.domain_xml import domain_name
-from agent.migration import aborted_job, domain_log, relays, tunnel
+from agent.migration import aborted_job, domain_log, relays, stalled_handshake, tunnel
 from kvorum.errors import Cancelled, KvorumError, Locked, NotFound, Refused, Timeout, Unreachable
 from kvorum.ids import NodeUid, Vmid
 
@@ -61,6 +61,11 @@ class Destination:
     uid: NodeUid
     # The sockets of `relays.forward`; needed when disks are copied, and then used for memory too.
     relayed: RelaySockets | None = None
+
+    @property
+    def memory_endpoint(self) -> str:
+        host = f"[{self.address}]" if ":" in self.address else self.address
+        return f"{host}:{self.memory_port}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,7 +156,10 @@ async def migrate(
     if exiting is not None:
         exiting.append(copying)
         copying = asyncio.ensure_future(_until_released(copying, log_path, position))
-    watching = asyncio.ensure_future(watcher.run())
+    watching = [asyncio.ensure_future(watcher.run())]
+    guard = stalled_handshake.HandshakeGuard(destination.memory_endpoint)
+    if flags & libvirt.VIR_MIGRATE_TLS:
+        watching.append(asyncio.ensure_future(guard.run()))
     try:
         await _until_done(link, vmid, copying, timeout_s=options.timeout_s)
     except (KvorumError, asyncio.CancelledError) as error:
@@ -159,10 +167,16 @@ async def migrate(
         if isinstance(error, Unreachable):
             await _uncancellable(_abort_until_idle(link, vmid))
         await _uncancellable(restore(link, vmid, was_running=was_running))
+        if guard.has_timed_out and isinstance(error, KvorumError):
+            raise Timeout(
+                f"guest {vmid}: no TLS connection to {destination.memory_endpoint} after {stalled_handshake.LIMIT_S:g} s",
+                remedy="check the target node, and the MTU of the migration network",
+            ) from error
         raise
     finally:
-        # Do not await the watcher: a cancellation here would make the caller roll back a completed transfer.
-        watching.cancel()
+        # Do not await the watchers: a cancellation here would make the caller roll back a completed transfer.
+        for task in watching:
+            task.cancel()
     on_progress(Progress(1.0, "arrived", watcher.last.transferred_bytes))
     return Statistics(loop.time() - started, watcher.last.transferred_bytes)
 
@@ -442,8 +456,7 @@ def _parameters(xml: str, destination: Destination, options: JobOptions) -> dict
         parameters[libvirt.VIR_MIGRATE_PARAM_DISKS_URI] = relays.uri(destination.relayed.disks)
         parameters[libvirt.VIR_MIGRATE_PARAM_MIGRATE_DISKS] = list(options.copied)
     else:
-        host = f"[{destination.address}]" if ":" in destination.address else destination.address
-        parameters[libvirt.VIR_MIGRATE_PARAM_URI] = f"tcp://{host}:{destination.memory_port}"
+        parameters[libvirt.VIR_MIGRATE_PARAM_URI] = f"tcp://{destination.memory_endpoint}"
         parameters[libvirt.VIR_MIGRATE_PARAM_LISTEN_ADDRESS] = destination.address
         parameters[libvirt.VIR_MIGRATE_PARAM_TLS_DESTINATION] = destination.uid
     if options.bandwidth_limit:

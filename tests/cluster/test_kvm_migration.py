@@ -16,6 +16,7 @@ from agent.host import qemu_user
 from lab.cluster import Lab
 
 from cluster.kvm_lab import Failed, KvmNode, kvm_lab, micro_disk, until
+from support.network_faults import STALLED_HANDSHAKE
 
 pytestmark = pytest.mark.cluster
 
@@ -146,6 +147,17 @@ async def test_cancel_at_the_switch_over_ends_the_job(pair: Pair) -> None:
     await pair.source.call("cancel", request=request)
     with pytest.raises(Failed, match="TASK_CANCELLED"):
         await asyncio.wait_for(migration, 30)
+    await goes_on_at_the_source(pair)
+    assert await pair.target.call("observe_all") == {}
+
+
+async def test_guest_continues_when_the_tls_handshake_stalls(pair: Pair) -> None:
+    await pair.on_shared()
+    await pair.source.beats_after(1)
+    await pair.expect()
+    pair.source.node.run(["nft", STALLED_HANDSHAKE])
+    with pytest.raises(Failed, match="no TLS connection"):
+        await asyncio.wait_for(pair.migrate(shared=["sda"])[1], 50)
     await goes_on_at_the_source(pair)
     assert await pair.target.call("observe_all") == {}
 

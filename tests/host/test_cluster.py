@@ -6,6 +6,7 @@ import pytest
 
 from host import guests, nfs
 from host.machine import wait_for
+from support.network_faults import STALLED_HANDSHAKE
 
 # Logs the boot ID and counter that the guest writes to its disk, with the server's uptime.
 WATCH_STAMPS = """
@@ -49,6 +50,21 @@ def test_live_migration(hosts, shared, storage):
         guests.assert_confined(n2, 120)
         if storage == shared:
             assert_disk_is_written(n3, 120)
+
+
+def test_a_vm_continues_when_the_handshake_of_its_migration_stalls(hosts, shared):
+    """Closing QEMU's connection needs the kernel module tcp_diag."""
+    n1, _, n3 = hosts
+    with guests.vm(n1, 119, shared):
+        boot = guests.boot_id(n1, 119)
+        n1.run(f"nft '{STALLED_HANDSHAKE}'")
+        try:
+            result = n1.attempt("kvorum vm migrate 119 n2 2>&1")
+        finally:
+            n1.run("nft delete table inet fault")
+        assert result.returncode and "MTU" in result.stdout
+        assert_disk_is_written(n3, 119)
+        assert guests.boot_id(n1, 119) == boot
 
 
 def test_stopping_a_vm_leaves_the_owner_of_a_shared_disk(hosts, shared):

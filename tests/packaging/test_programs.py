@@ -44,7 +44,7 @@ PROGRAMS = {
     "fdisk": "sfdisk",
     "grub2-common": "grub-install",
     "ifupdown2": "ifquery ifreload",
-    "iproute2": "bridge ip tc",
+    "iproute2": "bridge ip ss tc",
     "isc-dhcp-client": "dhclient",
     "kmod": "modprobe",
     "lego": "lego",

@@ -1,0 +1,7 @@
+"""nftables rules that damage a node's traffic. `nft delete table inet fault` removes them."""
+
+# As with a wrong MTU, a migration's target accepts the connection, but its certificate never arrives.
+STALLED_HANDSHAKE = (
+    "table inet fault { chain input { type filter hook input priority 0;"
+    " tcp sport 60000-60050 ct direction reply meta length > 400 drop; }; }"
+)
