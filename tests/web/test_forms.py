@@ -131,9 +131,11 @@ def test_the_wizard_checks_each_step_and_keeps_what_was_typed(ui):
     ui.click("System")
     ui.fill({"Operating system": "win11"})
     # A browser lets a page cancel only the first of several Escapes.
+    ui.dialog.evaluate("dialog => dialog.addEventListener('close', () => { dialog.dataset.wasClosed = 1 })")
     for _ in range(3):
         ui.page.keyboard.press("Escape")
     ui.click("Keep editing")
+    assert ui.dialog.get_attribute("data-was-closed") is None, "keys are lost while the dialog is closed"
     ui.click("Review")
     for text in ("(first) will be created on n1", "777 MiB", "5 GiB on shared", "UEFI (OVMF)", "prod"):
         expect(ui.dialog).to_contain_text(text)

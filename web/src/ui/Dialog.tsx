@@ -58,6 +58,13 @@ function focusFirst(dialog: HTMLElement) {
   candidates.find((element) => element.getClientRects().length)?.focus();
 }
 
+/** Return whether Escape may close suggestions or a menu, clear a search or end a composition. */
+function isEscapeForControl({ target, isComposing }: KeyboardEvent) {
+  const isInput = target instanceof HTMLInputElement;
+  if (isInput && (target.list || (target.type === "search" && target.value))) return true;
+  return isComposing || document.querySelector(".menu:popover-open") !== null;
+}
+
 /** A native modal dialog, which traps and restores the focus. */
 export function Dialog({ title, onClose, wide, readOnly, children }: DialogProps) {
   const ref = useRef<HTMLDialogElement>(null);
@@ -68,7 +75,13 @@ export function Dialog({ title, onClose, wide, readOnly, children }: DialogProps
     return () => dialog?.close();
   }, []);
 
-  // The owner decides whether the dialog closes. A browser lets only the first Escape be cancelled.
+  // The owner decides whether the dialog closes. A browser would close it for a frame, and keys would miss it.
+  function onKeyDown(event: KeyboardEvent) {
+    if (event.key !== "Escape" || event.defaultPrevented || isEscapeForControl(event)) return;
+    event.preventDefault();
+    onClose?.();
+  }
+  // Other close requests, such as a phone's Back button, cannot always be cancelled.
   function onCancel(event: Event) {
     if (event.target !== ref.current || !event.cancelable) return;
     event.preventDefault();
@@ -81,7 +94,14 @@ export function Dialog({ title, onClose, wide, readOnly, children }: DialogProps
   }
 
   return (
-    <dialog ref={ref} class={classes(wide && "wide")} aria-label={title} onCancel={onCancel} onClose={onClosed}>
+    <dialog
+      ref={ref}
+      class={classes(wide && "wide")}
+      aria-label={title}
+      onKeyDown={onKeyDown}
+      onCancel={onCancel}
+      onClose={onClosed}
+    >
       <div class="dialog-header">
         <h2>{title}</h2>
         {onClose && !readOnly && <Button label={t`Close`} icon={X} iconOnly run={onClose} />}
