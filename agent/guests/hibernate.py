@@ -4,6 +4,7 @@ import secrets
 from collections.abc import Mapping
 from contextlib import suppress
 
+from agent.background import irreversibly
 from agent.hypervisors.capabilities import LiveSnapshots
 from agent.hypervisors.driver import RunState
 from agent.storage.sources import local_path
@@ -19,6 +20,8 @@ from .volume_activation import deactivate_guest
 from .volume_allocation import allocate
 
 SETTLE_HIBERNATION = "settle-hibernation"
+# A VM with much memory is slow to exit.
+_STOP_GRACE_S = 30.0
 
 
 def state_storage(file: GuestFile, storages: Storages) -> str:
@@ -61,13 +64,15 @@ async def hibernate(context: OperationContext, handle: TaskHandle, vmid: Vmid, s
             await driver.save_memory(
                 guest, local_path(source), progress=lambda done: handle.progress(done, "save memory")
             )
-        await context.change(
-            file, lambda old: old.set("vmstate", volid).set("lock", SUSPENDED), reason="suspend to disk"
-        )
-        await driver.stop(vmid)
+        await irreversibly(_record_and_stop(context, file, volid), grace_s=_STOP_GRACE_S)
         handle.commit()
         await deactivate_guest(file, storages)
         handle.log(f"guest {vmid} is suspended to {volid}")
+
+
+async def _record_and_stop(context: OperationContext, file: GuestFile, volid: str) -> None:
+    await context.change(file, lambda old: old.set("vmstate", volid).set("lock", SUSPENDED), reason="suspend to disk")
+    await context.drivers[file.kind].stop(file.vmid)
 
 
 async def settle(context: OperationContext, arguments: Mapping[str, str]) -> None:
