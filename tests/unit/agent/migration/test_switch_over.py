@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import contextvars
 
 import pytest
 
@@ -165,6 +166,29 @@ async def test_recovery_unlocks_a_guest_whose_rollback_had_no_store(tmp_path, mo
     await recover_outgoing(world.outgoing)
     assert world.store.text(HERE) == SHARED
     assert world.is_at_source() and world.is_clean()
+
+
+async def test_recovery_stops_a_copy_that_a_third_node_owns_without_an_abort(tmp_path):
+    world = World(tmp_path)
+    await crash_at(world, tmp_path, world, "finish")
+    world.source.states[VMID] = RunState.paused
+    world.is_job_active = True
+    await world.store.move(HERE, HERE.replace("n1", "n3"))
+    await recover_outgoing(world.outgoing)
+    assert (await world.source.observe(VMID)).state is RunState.stopped
+    assert world.is_job_active, "an abort could have resumed the copy"
+
+
+async def test_recovery_ignores_a_record_that_was_removed_while_it_waited(tmp_path):
+    world = World(tmp_path)
+    await crash_at(world, tmp_path, world, "finish")
+    world.is_job_active = True
+    async with world.outgoing.host.queue.queue_slot(VMID, "rollback", timeout_s=1):
+        recovery = asyncio.create_task(recover_outgoing(world.outgoing), context=contextvars.Context())
+        await asyncio.sleep(0)
+        world.source_records.remove(*world.source_records.departures())
+    await recovery
+    assert world.is_job_active
 
 
 async def test_recovery_aborts_a_job_without_a_task(tmp_path):
