@@ -19,7 +19,7 @@ from lxml import etree  # type: ignore[import-untyped]
 from agent.hypervisors.kvm import nbd
 from agent.hypervisors.kvm.connection import Connection, LibvirtConnection
 from agent.hypervisors.kvm.domain_xml import domain_name
-from agent.migration import aborted_job, domain_log, relays, stalled_handshake, tunnel
+from agent.migration import aborted_job, domain_log, relays, stalled_connections, tunnel
 from kvorum.errors import Cancelled, KvorumError, Locked, NotFound, Refused, Timeout, Unreachable
 from kvorum.ids import NodeUid, Vmid
 
@@ -157,11 +157,11 @@ async def migrate(
         exiting.append(copying)
         copying = asyncio.ensure_future(_until_released(copying, log_path, position))
     watching = [asyncio.ensure_future(watcher.run())]
-    guard = stalled_handshake.HandshakeGuard(destination.memory_endpoint)
+    guard = stalled_connections.ConnectionGuard(destination.memory_endpoint)
     if flags & libvirt.VIR_MIGRATE_TLS:
         watching.append(asyncio.ensure_future(guard.run()))
     try:
-        await _until_done(link, vmid, copying, timeout_s=options.timeout_s)
+        await _until_done(link, vmid, copying, timeout_s=options.timeout_s, on_abort=guard.note_abort)
     except (KvorumError, asyncio.CancelledError) as error:
         log.warning("guest %s: migration to %s failed: %s", vmid, destination.address, str(error) or "cancelled")
         if isinstance(error, Unreachable):
@@ -169,7 +169,7 @@ async def migrate(
         await _uncancellable(restore(link, vmid, was_running=was_running))
         if guard.has_timed_out and isinstance(error, KvorumError):
             raise Timeout(
-                f"guest {vmid}: no TLS connection to {destination.memory_endpoint} after {stalled_handshake.LIMIT_S:g} s",
+                f"guest {vmid}: the connection to {destination.memory_endpoint} has stalled",
                 remedy="check the target node, and the MTU of the migration network",
             ) from error
         raise
@@ -348,18 +348,27 @@ async def _until_released(call: "asyncio.Future[None]", log_path: Path, position
         await call
 
 
-async def _until_done(link: LibvirtConnection, vmid: Vmid, copying: "asyncio.Future[Any]", *, timeout_s: float) -> None:
+async def _until_done(
+    link: LibvirtConnection,
+    vmid: Vmid,
+    copying: "asyncio.Future[Any]",
+    *,
+    timeout_s: float,
+    on_abort: Callable[[], None],
+) -> None:
     """Wait for the migration job. On cancellation or timeout, abort it and wait for the result."""
     try:
         async with asyncio.timeout(timeout_s):
             await asyncio.shield(copying)
             return
     except TimeoutError:
+        on_abort()
         reason = Cancelled(
             f"guest {vmid}: migration took longer than {timeout_s:.0f} s",
             remedy="increase the timeout or bandwidth limit, or shut the guest down and migrate it offline",
         )
     except asyncio.CancelledError:
+        on_abort()
         if await _uncancellable(_abort_and_wait(link, vmid, copying)):
             raise
         log.warning("guest %s: too late to cancel, the transfer has completed", vmid)

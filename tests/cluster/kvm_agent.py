@@ -132,6 +132,7 @@ class Agent:
             paths={name: Path(path) for name, path in given.get("paths", {}).items()},
             bandwidth_limit=given.get("bandwidth_limit", 0),
             timeout_s=given.get("timeout_s", 600.0),
+            channels=given.get("channels", 1),
         )
         async with contextlib.AsyncExitStack() as stack:
             await stack.enter_async_context(tunnel.listen(destination.tunnel, connect))

@@ -16,7 +16,7 @@ from agent.host import qemu_user
 from lab.cluster import Lab
 
 from cluster.kvm_lab import Failed, KvmNode, kvm_lab, micro_disk, until
-from support.network_faults import STALLED_HANDSHAKE
+from support.network_faults import STALLED_COPY, STALLED_HANDSHAKE
 
 pytestmark = pytest.mark.cluster
 
@@ -156,8 +156,27 @@ async def test_guest_continues_when_the_tls_handshake_stalls(pair: Pair) -> None
     await pair.source.beats_after(1)
     await pair.expect()
     pair.source.node.run(["nft", STALLED_HANDSHAKE])
-    with pytest.raises(Failed, match="no TLS connection"):
+    with pytest.raises(Failed, match="has stalled"):
         await asyncio.wait_for(pair.migrate(shared=["sda"])[1], 50)
+    await goes_on_at_the_source(pair)
+    assert await pair.target.call("observe_all") == {}
+
+
+@pytest.mark.parametrize(("channels", "is_cancelled"), [(1, False), (4, True)])
+async def test_guest_continues_when_the_memory_copy_stalls(pair: Pair, channels, is_cancelled) -> None:
+    async def is_retransmitting():
+        return "backoff:" in pair.source.node.run(["ss", "-ti", "dport", f":{MEMORY_PORT}"]).stdout
+
+    await pair.on_shared()
+    await pair.source.beats_after(1)
+    await pair.expect()
+    pair.target.node.run(["nft", STALLED_COPY])
+    request, migration = pair.migrate(shared=["sda"], channels=channels)
+    if is_cancelled:
+        await until(is_retransmitting)
+        await pair.source.call("cancel", request=request)
+    with pytest.raises(Failed, match="TASK_CANCELLED" if is_cancelled else "has stalled"):
+        await asyncio.wait_for(migration, 50)
     await goes_on_at_the_source(pair)
     assert await pair.target.call("observe_all") == {}
 
