@@ -130,10 +130,10 @@ class GuestBackup:
                 self.file = await host.own_unlocked(vmid, handle)
                 self._process = await find_process(host, self.file)
                 is_running = await self._check()
-                self._release_on_failure()
+                step = self._release_on_failure()
                 host.backing_up.add(vmid)
                 self._stack.callback(host.backing_up.discard, vmid)
-                self._stack.push_async_callback(_release, host, handle, self.file, self.space.private)
+                self._stack.push_async_callback(self._release_now, step)
                 await uninterrupted(self._lock)
                 if self.file.kind is GuestKind.vm:
                     work = partial(self._store_vm, await self._capture_vm(is_running), await self._files(), store)
@@ -161,10 +161,16 @@ class GuestBackup:
                     # The marker is about to be removed with the workspace.
                     self._release_on_failure(restart="1")
 
-    def _release_on_failure(self, **more: str) -> None:
+    def _release_on_failure(self, **more: str) -> UndoStep:
         arguments = {"vmid": str(self.file.vmid), "markers": str(self.space.private), **more}
         step = UndoStep(kind=RELEASE_GUEST, arguments=arguments)
         self.space.handle.undo(partial(release_after_crash, self.host, arguments), step)
+        return step
+
+    async def _release_now(self, step: UndoStep) -> None:
+        await _release(self.host, self.space.handle, self.file, self.space.private)
+        # The job may fail hours later, when the guest has someone else's lock.
+        self.space.handle.withdraw(step)
 
     async def _lock(self) -> None:
         self.file = await self.host.change(self.file, lambda config: config.set("lock", LOCK), reason="start backup")

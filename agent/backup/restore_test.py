@@ -94,9 +94,13 @@ class _Subtask(InlineHandle):
         self._parent.progress(fraction, phase)
 
     def undo(self, callback: Undo, step: UndoStep | None = None) -> None:
-        super().undo(callback)
+        super().undo(callback, step)
         if step is not None:
             self._parent.undo(lambda: asyncio.sleep(0), step)
+
+    def withdraw(self, step: UndoStep) -> None:
+        super().withdraw(step)
+        self._parent.withdraw(step)
 
 
 async def run_test(

@@ -28,7 +28,7 @@ async def frozen(context: OperationContext, handle: TaskHandle, file: GuestFile,
     if not isinstance(driver, Quiesce) or (await context.observe(file)).state is not RunState.running:
         yield
         return
-    await release_after_crash(context, handle, file, "thaw")
+    step = await release_after_crash(context, handle, file, "thaw")
     may_be_frozen = True
     try:
         try:
@@ -41,6 +41,7 @@ async def frozen(context: OperationContext, handle: TaskHandle, file: GuestFile,
         try:
             if may_be_frozen:
                 await _despite_cancellation(lambda: driver.thaw_filesystems(file.vmid))
+            handle.withdraw(step)
         except KvorumError as error:
             handle.warn(f"cannot thaw the file systems: {error.message}")
 
@@ -54,9 +55,9 @@ async def paused(context: OperationContext, handle: TaskHandle, file: GuestFile,
             f"container {file.vmid} cannot be paused: HA cannot stop a frozen container on cgroup v1",
             remedy="stop it first",
         )
+    step = await release_after_crash(context, handle, file, "resume") if state is RunState.running else None
     try:
-        if state is RunState.running:
-            await release_after_crash(context, handle, file, "resume")
+        if step is not None:
             await context.drivers[file.kind].pause(file.vmid)
         if is_container and state is not RunState.stopped:
             for volume in guest.volumes:
@@ -64,16 +65,18 @@ async def paused(context: OperationContext, handle: TaskHandle, file: GuestFile,
                     await filesystem.flush(await context.storages(), volume.volid)
         yield
     finally:
-        if state is RunState.running:
+        if step is not None:
             await _despite_cancellation(lambda: _resume(context, file))
+            handle.withdraw(step)
 
 
-async def release_after_crash(context: OperationContext, handle: TaskHandle, file: GuestFile, action: str) -> None:
+async def release_after_crash(context: OperationContext, handle: TaskHandle, file: GuestFile, action: str) -> UndoStep:
     """Record that `release_guest` must resume, thaw or abort-jobs if the agent crashes."""
     pid = (await context.observe(file)).pid
     step = UndoStep(kind=RELEASE_GUEST, arguments={"vmid": str(file.vmid), "pid": str(pid), "action": action})
     # After an ordinary failure the caller has already released the guest, so only the stored step has work to do.
     handle.undo(lambda: asyncio.sleep(0), step)
+    return step
 
 
 async def release_guest(context: OperationContext, arguments: Mapping[str, str]) -> None:

@@ -120,6 +120,10 @@ class JobHandle:
             self._state.undo = [*self._state.undo, step]
             self._files.save_now(self._job_id, self._state)
 
+    def withdraw(self, step: UndoStep) -> None:
+        self._state.undo = [other for other in self._state.undo if other != step]
+        self._files.save_now(self._job_id, self._state)
+
     def leave(self, step: UndoStep) -> None:
         self.undo(lambda: asyncio.sleep(0), step)
 

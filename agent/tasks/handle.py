@@ -40,6 +40,9 @@ class TaskHandle(Protocol):
         Callbacks run in reverse order. `step` is the persistent equivalent, which runs after an agent crash.
         """
 
+    def withdraw(self, step: UndoStep) -> None:
+        """Drop an undo step that the task has performed itself, since a repetition could undo another user's change."""
+
     def leave(self, step: UndoStep) -> None:
         """Persist a step that continues the task if the agent stops or crashes.
 
@@ -146,6 +149,9 @@ class LiveHandle:
 
     def undo(self, callback: Undo, step: UndoStep | None = None) -> None:
         self._task.register(callback, step)
+
+    def withdraw(self, step: UndoStep) -> None:
+        self._task.withdraw(step)
 
     def leave(self, step: UndoStep) -> None:
         self._task.leave(step)

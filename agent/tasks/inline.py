@@ -15,7 +15,7 @@ class InlineHandle:
     upid = ""
 
     def __init__(self) -> None:
-        self._undo: list[Undo] = []
+        self._undo: list[tuple[Undo, UndoStep | None]] = []
         self.warnings: list[str] = []
 
     def log(self, line: str) -> None:
@@ -32,7 +32,10 @@ class InlineHandle:
         """Do nothing, since inline work has no status to update."""
 
     def undo(self, callback: Undo, step: UndoStep | None = None) -> None:
-        self._undo.append(callback)
+        self._undo.append((callback, step))
+
+    def withdraw(self, step: UndoStep) -> None:
+        self._undo = [(callback, other) for callback, other in self._undo if other != step]
 
     def leave(self, step: UndoStep) -> None:
         """Do nothing, since inline work is not resumed after a restart."""
@@ -42,7 +45,7 @@ class InlineHandle:
 
     async def roll_back(self) -> None:
         while self._undo:
-            callback = self._undo.pop()
+            callback, _ = self._undo.pop()
             try:
                 async with asyncio.timeout(UNDO_TIMEOUT_S):
                     await callback()

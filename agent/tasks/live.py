@@ -84,6 +84,10 @@ class LiveTask:
         if step is not None:
             self._keep_undo()
 
+    def withdraw(self, step: UndoStep) -> None:
+        self._undo = [(callback, other) for callback, other in self._undo if other != step]
+        self._keep_undo()
+
     def leave(self, step: UndoStep) -> None:
         self._left.append(step)
         self._keep_undo()

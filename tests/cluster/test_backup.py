@@ -4,6 +4,7 @@ import io
 import shutil
 import tarfile
 import time
+from contextlib import suppress
 
 import pytest
 
@@ -107,6 +108,31 @@ def test_an_interrupted_backup_releases_the_guest(site, kind, fault):
     site.client.tasks.cancel(upid) if fault == "cancel" else site.node.kill_unit("agent")
     until(site.is_released, "the guest is released", max_wait_s=180)
     assert site.archives() == [] and site.back_up()
+
+
+@pytest.mark.parametrize("fault", ["cancel", pytest.param("kill", marks=soak)])
+def test_an_interrupted_job_leaves_alone_a_guest_that_it_has_finished(site, fault):
+    site.container()
+    hook = f"/srv/shared/hook-{fault}"
+    site.node.path(hook).write_text(
+        '#!/bin/sh\n[ "$1" = job-end ] || exit 0\ntouch "$0.waits"\nwhile [ -e "$0.waits" ]; do sleep 0.1; done\n'
+    )
+    site.node.path(hook).chmod(0o755)
+    upid = site.begin(mode="suspend", script=hook)
+    until(site.node.path(f"{hook}.waits").exists, "the guest's backup ends")
+    site.wait(site.client.guests.suspend(100))
+    site.shell("echo 'lock: backup' >>/etc/kvorum/nodes/n1/lxc/100.conf")
+    site.client.tasks.cancel(upid) if fault == "cancel" else site.node.kill_unit("agent")
+
+    def is_cleaned_up():
+        with suppress(KvorumError):
+            return not site.client.tasks.list(running_only=True)
+
+    until(is_cleaned_up, "the task's cleanup ends", max_wait_s=180)
+    found = (site.client.guests.get(100).lock, state(site.client, 100))
+    site.node.path(f"{hook}.waits").unlink()
+    site.client.guests.unlock(100)
+    assert found == ("backup", "paused")
 
 
 def test_a_full_target_prunes_nothing(site):

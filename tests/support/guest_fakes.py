@@ -325,6 +325,9 @@ class FakeHandle:
     def undo(self, callback: object, step: UndoStep | None = None) -> None:
         self.undos.append((callback, step))
 
+    def withdraw(self, step: UndoStep) -> None:
+        self.undos = [(callback, other) for callback, other in self.undos if other != step]
+
     def leave(self, step: UndoStep) -> None:
         self.left.append(step)
 
