@@ -23,6 +23,12 @@ pytestmark = pytest.mark.cluster
 SHARED_DISK = Path("/srv/shared/images/100/vm-100-disk-0.raw")
 LOCAL_DISK = Path("/var/lib/vz/images/100/vm-100-disk-0.raw")
 MEMORY_PORT, RELAY_PORTS = 60000, [60001, 60002]
+# These show where a migration hangs.
+DIAGNOSTICS = (
+    ["ss", "--tcp", "--unix", "--all", "--numeric", "--info", "--processes"],
+    ["ps", "-eLo", "pid,stat,time,wchan:24,comm"],
+    ["find", "/var/log/libvirt", "-name", "*.log", "-exec", "tail", "-vn15", "{}", "+"],
+)
 
 
 class Pair:
@@ -63,7 +69,15 @@ class Pair:
                 migration.result()
             return any("disks" in phase for _, phase in await self.source.call("progress"))
 
-        await until(look)
+        try:
+            await until(look)
+        except AssertionError as error:
+            error.add_note(f"migration: {migration}, progress: {await self.source.call('progress')}")
+            for one in (self.source, self.target):
+                for command in DIAGNOSTICS:
+                    done = one.node.run(["timeout", "5", *command], is_checked=False)
+                    error.add_note(f"{one.node.name}# {' '.join(command)}\n{done.stdout}{done.stderr}")
+            raise
 
 
 def local(node: KvmNode) -> Path:
