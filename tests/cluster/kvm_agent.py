@@ -66,6 +66,10 @@ class Agent:
                 return told(await driver.observe(vmid))
             case "observe_all":
                 return {str(key): told(value) for key, value in (await driver.observe_all()).items()}
+            case "query":
+                return await driver.link.call(
+                    lambda connection: [connection.getLibVersion() for _ in range(given["times"])], subject="libvirt"
+                )
             case "traffic":
                 return {str(key): asdict(value) for key, value in (await driver.traffic()).items()}
             case "console_log":

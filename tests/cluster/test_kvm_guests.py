@@ -147,6 +147,18 @@ async def hangs(node: KvmNode) -> AsyncIterator[Path]:
         hook.unlink()
 
 
+async def test_hung_start_does_not_stall_other_calls(node: KvmNode, hangs: Path) -> None:
+    starting = asyncio.ensure_future(node.start(DISK))
+    await until(lambda: asyncio.to_thread(hangs.exists))
+    try:
+        # On a shared connection, libvirt 9 holds some of these back until the next keepalive.
+        assert len(await node.call("query", times=3000)) == 3000
+    finally:
+        hangs.unlink()
+        await starting
+    assert await node.state() == "running"
+
+
 async def test_guest_never_runs_if_lease_expires_during_start(node: KvmNode, hangs: Path) -> None:
     starting = asyncio.ensure_future(node.start(DISK))
     await until(lambda: asyncio.to_thread(hangs.exists))

@@ -20,6 +20,7 @@ import libvirt
 
 from kvorum.errors import Timeout, Unreachable
 
+from .connection_pool import RETRY_S, ConnectionPool
 from .errors import translate
 
 log = logging.getLogger(__name__)
@@ -27,10 +28,10 @@ log = logging.getLogger(__name__)
 SYSTEM = "qemu:///system"
 # Detects a hung daemon: (seconds between probes, unanswered probes allowed).
 KEEPALIVE = (5, 3)
+HUNG_S = KEEPALIVE[0] * (KEEPALIVE[1] + 1)
 CONNECT_S = 5.0
 # How long to wait for a daemon restart after losing the connection. After that, calls fail immediately.
 RESTART_S = 5.0
-RETRY_S = 0.25
 
 # libvirt-python has no type annotations.
 Connection: TypeAlias = Any
@@ -52,6 +53,8 @@ class LifecycleEvent:
 class LibvirtConnection:
     """A libvirt connection that opens on first use. `run` keeps it open, which is only needed for events.
 
+    This main connection shows whether the daemon is up. Calls use connections from a pool.
+
     Callbacks run in the event loop: `on_lifecycle` for every domain event, and `on_connected` after each connect, when
     events may have been missed.
     """
@@ -70,6 +73,7 @@ class LibvirtConnection:
         # A separate pool, so that migrations and hung starts cannot block status queries.
         self._long = ThreadPoolExecutor(max_workers=51, thread_name_prefix="libvirt-long")
         self._connection: Connection | None = None
+        self._pool = ConnectionPool(partial(_connect, uri), timeout_s=HUNG_S, restart_s=RESTART_S)
         self._connecting = asyncio.Lock()
         self._lost = asyncio.Event()
         self._lost_at = time.monotonic()
@@ -94,19 +98,20 @@ class LibvirtConnection:
         connection.
         """
         for attempt in (1, 2):
-            connection = await self._connected()
+            main = await self._connected()
+            # After one connection is lost, the idle ones may be too, before libvirt has noticed.
+            loan = self._pool.lend(is_new=attempt == 2)
             try:
                 return await self._in_thread(
-                    partial(work, connection),
+                    partial(_perform, work, loan, subject),
                     timeout_s=timeout_s,
                     subject=subject,
                     is_long=is_long,
                     to_the_end=to_the_end,
                 )
             except libvirt.libvirtError as error:
-                if await self._is_alive(connection):
-                    raise _translated(error, subject) from error
-                self._drop(connection)
+                if not _is_alive(main):
+                    self._drop(main)
                 if attempt == 2 or not is_idempotent:
                     raise Unreachable(
                         f"{subject}: lost the connection to libvirt",
@@ -136,6 +141,7 @@ class LibvirtConnection:
             await asyncio.to_thread(_close, connection)
         self._short.shutdown(wait=False, cancel_futures=True)
         self._long.shutdown(wait=False, cancel_futures=True)
+        await asyncio.to_thread(self._pool.close)
 
     async def _connected(self) -> Connection:
         """Return the connection, opening it if necessary. Raises Unreachable."""
@@ -164,8 +170,7 @@ class LibvirtConnection:
         return connection
 
     def _open(self, loop: asyncio.AbstractEventLoop) -> Connection:
-        _EVENTS.start()
-        connection = libvirt.open(self.uri)
+        connection = _connect(self.uri)
 
         def lifecycle(_: Any, domain: Any, event: int, detail: int, __: Any) -> None:
             _post(loop, self.on_lifecycle, LifecycleEvent(domain.name(), event, detail))
@@ -174,7 +179,6 @@ class LibvirtConnection:
             log.warning("libvirt: connection closed (reason %s)", reason)
             _post(loop, self._drop, connection)
 
-        connection.setKeepAlive(*KEEPALIVE)
         connection.registerCloseCallback(closed, None)
         connection.domainEventRegisterAny(None, libvirt.VIR_DOMAIN_EVENT_ID_LIFECYCLE, lifecycle, None)
         return connection
@@ -184,15 +188,6 @@ class LibvirtConnection:
             self._connection = None
             self._lost_at = time.monotonic()
             self._lost.set()
-
-    async def _is_alive(self, connection: Connection) -> bool:
-        def ask() -> bool:
-            try:
-                return bool(connection.isAlive())
-            except libvirt.libvirtError:
-                return False
-
-        return await self._in_thread(ask, timeout_s=CONNECT_S, subject="libvirt", is_long=False)
 
     async def _in_thread(
         self, work: Callable[[], T], *, timeout_s: float, subject: str, is_long: bool, to_the_end: bool = False
@@ -212,6 +207,32 @@ class LibvirtConnection:
                 # Repeated cancellation must not cut the wait short.
                 with contextlib.suppress(asyncio.CancelledError):
                     await asyncio.wait([future])
+
+
+def _connect(uri: str) -> Connection:
+    _EVENTS.start()
+    connection = libvirt.open(uri)
+    connection.setKeepAlive(*KEEPALIVE)
+    return connection
+
+
+def _perform(work: Callable[[Connection], T], loan: contextlib.AbstractContextManager[Connection], subject: str) -> T:
+    """Run `work`. Raises libvirtError only if the connection was lost, and translates other errors."""
+    with loan as connection:
+        try:
+            return work(connection)
+        except libvirt.libvirtError as error:
+            if _is_alive(connection):
+                raise _translated(error, subject) from error
+            raise
+
+
+def _is_alive(connection: Connection) -> bool:
+    """Return whether the connection is open. This does not contact the daemon."""
+    try:
+        return bool(connection.isAlive())
+    except libvirt.libvirtError:
+        return False
 
 
 def _translated(error: Any, subject: str) -> Exception:

@@ -74,8 +74,7 @@ IO_RETRY_S = 1.0
 SHUTDOWN_RETRY_S = 10.0
 # Guest agent response timeout, in whole seconds.
 AGENT_S = 10
-# Limit on concurrent guest agent requests. libvirtd handles 5 calls per connection (`max_client_requests`). With all 5
-# in use it also stops reading keepalives, which drops the connection.
+# Limit on concurrent guest agent requests. Each unanswered one occupies a worker of libvirtd.
 AGENTS_MAX = 4
 KEY_MS = 100
 QUEUE_LIMIT = 1000
@@ -188,10 +187,9 @@ class KvmDriver(KvmHotplug, KvmBalloon, KvmBitmaps, KvmBlockJobs, KvmSnapshots):
     ) -> None:
         xml = await self._prepare_start(guest)
 
-        def restore(connection: Connection) -> Any:
+        def restore(connection: Connection) -> None:
             saved = connection.saveImageGetXMLDesc(str(path), libvirt.VIR_DOMAIN_SAVE_IMAGE_XML_SECURE)
             connection.restoreFlags(str(path), with_current_sources(saved, xml), libvirt.VIR_DOMAIN_SAVE_PAUSED)
-            return connection.lookupByName(domain_name(guest.vmid))
 
         await self._launch(guest, permit, restore, RESTORE_S, before_resume or permit.ask)
 
@@ -269,21 +267,23 @@ class KvmDriver(KvmHotplug, KvmBalloon, KvmBitmaps, KvmBlockJobs, KvmSnapshots):
         timeout_s: float,
         before_resume: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
-        made: Any = None
+        is_created = False
         is_requested = False
 
         def create(connection: Connection) -> None:
-            nonlocal made
+            nonlocal is_created
             define_secrets(connection, [volume.source for volume in guest.volumes])
             # The lease may have expired while waiting for the connection or a worker thread.
             permit.check()
-            made = create_paused(connection)
+            create_paused(connection)
+            is_created = True
 
         def resume(connection: Connection) -> None:
+            domain = connection.lookupByName(domain_name(guest.vmid))
             # If libvirt hung, the keeper had no process to kill, and the guest may now be running elsewhere.
             permit.check()
             if not guest.starts_paused:
-                made.resume()
+                domain.resume()
 
         async def call(step: Callable[[Connection], None]) -> None:
             # is_long: hung starts must not block status queries.
@@ -301,7 +301,7 @@ class KvmDriver(KvmHotplug, KvmBalloon, KvmBitmaps, KvmBlockJobs, KvmSnapshots):
             await call(resume)
         except BaseException as error:
             # The guest may have started despite the error. Stop it, since the caller may now start it elsewhere.
-            if made is not None or (is_requested and isinstance(error, Timeout | Unreachable | asyncio.CancelledError)):
+            if is_created or (is_requested and isinstance(error, Timeout | Unreachable | asyncio.CancelledError)):
                 await asyncio.shield(self._stop_after_failed_start(guest.vmid))
             else:
                 await tpm.release(tpm_socket(guest.vmid, self.host))

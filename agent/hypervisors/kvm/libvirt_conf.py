@@ -16,7 +16,7 @@ from kvorum.node import MIGRATION_PORTS, RUN, STATE, write_atomically
 BEGIN = "# BEGIN kvorum: rewritten on upgrade. Put your own settings above this line."
 END = "# END kvorum"
 QEMU_PKI = STATE / "pki" / "qemu"
-# Each migration occupies a worker and a request slot of the agent's connection.
+# Each migration occupies one of libvirtd's workers.
 MAX_REQUESTS = 64
 
 # Values are literals in libvirt's syntax.

@@ -18,7 +18,7 @@ from .screenshot import take_screenshot
 
 # Shorter than the timeout of a forwarded call.
 TIMEOUT_S = 25.0
-# With its default settings, libvirtd drops a connection that has 5 calls in progress for long.
+# Each unanswered command occupies a worker of libvirtd.
 COMMANDS_MAX = 4
 SCREEN_MAX_BYTES = 64 << 20
 

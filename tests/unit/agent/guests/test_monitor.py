@@ -1,6 +1,7 @@
 """The QEMU monitor: which commands reach QEMU, for whom, and when."""
 
 import asyncio
+import contextlib
 import io
 import os
 import random
@@ -147,10 +148,11 @@ async def test_a_hung_vm_times_out_and_delays_no_other(monkeypatch):
         return "ok" if domain == "kvorum-101" or release.wait(30) else ""
 
     async def connected():
-        return SimpleNamespace(lookupByName=str)
+        pass
 
     link = LibvirtConnection()
     monkeypatch.setattr(link, "_connected", connected)
+    monkeypatch.setattr(link._pool, "lend", lambda **_: contextlib.nullcontext(SimpleNamespace(lookupByName=str)))
     monkeypatch.setattr(monitor.nbd, "execute", execute)
     human = monitor.HumanMonitor(link)
     try:

@@ -1,6 +1,7 @@
 """libvirt calls run in uncancellable threads, so callers that need the outcome must wait."""
 
 import asyncio
+import contextlib
 import threading
 from collections.abc import Callable
 from typing import Any
@@ -118,6 +119,7 @@ async def test_permit_is_checked_immediately_before_create(monkeypatch: pytest.M
     monkeypatch.setattr(driver, "prepare", note("prepare"))
     monkeypatch.setattr(driver, "stop", note("stop"))
     monkeypatch.setattr(driver.link, "_connected", connected)
+    monkeypatch.setattr(driver.link._pool, "lend", lambda **_: contextlib.nullcontext(Connection()))
     with pytest.raises(Fenced):
         await driver.start(GUEST, Permit(note("ask"), forbid))
     assert reported == ["processes", "prepare", "ask", "connect", "check in libvirt-long_0"]
