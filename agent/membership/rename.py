@@ -9,6 +9,8 @@ import logging
 from collections.abc import Mapping
 from contextlib import suppress
 
+import grpc
+
 from agent.access.store_files import StoreFiles
 from agent.references import renaming
 from agent.store.cluster_lock import cluster_lock
@@ -26,11 +28,13 @@ from kvorum.errors import (
     Refused,
     Unreachable,
 )
-from kvorum.ids import parse_node_name
-from kvorum.v1 import replica_pb2, store_pb2
+from kvorum.ids import node_resource, parse_node_name
+from kvorum.v1 import cluster_pb2, node_pb2, replica_pb2, store_pb2
+from kvorum.v1.cluster_pb2_grpc import ClusterServiceStub
+from kvorum.v1.node_pb2_grpc import NodeServiceStub
 
 from .core import MembershipContext
-from .view import require_member, require_quorum
+from .view import MembershipView, require_member, require_quorum
 
 log = logging.getLogger(__name__)
 
@@ -38,6 +42,7 @@ _LOCK = "node-rename"
 _RECOVERY_S = 20.0
 _RESTART_ATTEMPTS = 40
 _RETRY_S = 0.25
+_RETURN_S = 15.0
 
 
 class _Store(StoreFiles):
@@ -62,7 +67,7 @@ class _Store(StoreFiles):
 
 
 async def rename_node(core: MembershipContext, *, name: str, new_name: str, author: str) -> None:
-    """Rename a node and all references to it.
+    """Rename a node and all references to it. If the node is online, wait until it works under the new name.
 
     Raises NotFound, AlreadyExists, NoQuorum, or Refused if HA state refers to the node.
     """
@@ -101,6 +106,32 @@ async def rename_node(core: MembershipContext, *, name: str, new_name: str, auth
             raise
         await _settle_after_restart(core, store)
     log.info("node %s (%s): renamed to %s by %s", member.name, member.uid, new_name, author)
+    if view.is_online(member):
+        await _wait_for_return(core, new_name, view)
+
+
+async def _wait_for_return(core: MembershipContext, name: str, before: MembershipView) -> None:
+    try:
+        async with asyncio.timeout(_RETURN_S):
+            while not await _has_returned(core, name, before):  # noqa: ASYNC110
+                await asyncio.sleep(_RETRY_S)
+    except TimeoutError:
+        # The rename is complete, and the node adopts it later, as one that was offline does.
+        log.warning("node %s: does not answer under its new name yet", name)
+
+
+async def _has_returned(core: MembershipContext, name: str, before: MembershipView) -> bool:
+    """Return whether the renamed node's agent has adopted the name, and its restarted store has reconnected."""
+    try:
+        channel = core.peers.agent(name)
+        # An agent refuses another node's call that is not addressed to the name that it has adopted.
+        await NodeServiceStub(channel).GetNodeDns(node_pb2.GetNodeDnsRequest(node=node_resource(name)))
+        there = await ClusterServiceStub(channel).GetClusterStatus(cluster_pb2.GetClusterStatusRequest())
+        here = await core.membership.refresh()
+    except (KvorumError, grpc.aio.AioRpcError):
+        return False
+    missing = max(len(there.missing_nodes), len(here.missing))
+    return bool(there.quorate and here.is_quorate and missing <= len(before.missing))
 
 
 async def finish_interrupted(core: MembershipContext) -> None:

@@ -9,7 +9,9 @@ import pytest
 
 from kvorum.errors import KvorumError
 from kvorum.node import IDENTITY_FILE, load_identity
+from kvorum.v1.guest_pb2 import GUEST_KIND_VM
 from lab.cluster import Lab
+from lab.demo import client_of
 from lab.node import Node
 
 pytestmark = pytest.mark.cluster
@@ -52,6 +54,18 @@ def eventually(condition: Callable[[], bool], what: str) -> None:
         time.sleep(0.2)
 
 
+def test_a_renamed_node_is_usable_at_once(lab: Lab) -> None:
+    with client_of(lab.node("n1")) as client:
+        for vmid, name in enumerate(("n2", "n1"), 100):
+            client.cluster.rename_node(name, f"new-{name}")
+            assert load_identity(lab.node(name).path(IDENTITY_FILE)).name == f"new-{name}"
+            client.tasks.wait(client.guests.create(vmid, GUEST_KIND_VM, {"memory": "64"}, node=f"new-{name}"))
+            assert lab.node(name).run(["ls", "/etc/kvorum/local/qemu-server"]).stdout == f"{vmid}.conf\n"
+        client.cluster.rename_node("n3", "witness")
+        assert load_identity(lab.node("n3").path(IDENTITY_FILE)).name == "witness"
+        assert not client.cluster.status().missing_nodes
+
+
 def test_lifecycle_of_two_nodes_and_witness(lab: Lab) -> None:
     one, two, witness = lab.nodes
     # The witness votes, mounts nothing and takes no guests.
@@ -66,8 +80,8 @@ def test_lifecycle_of_two_nodes_and_witness(lab: Lab) -> None:
     assert [entry["holder"] for entry in users] == ["storage own", "permission of root@pam on /nodes/rack2"]
     assert "warnings: 0" in kvorum(one, "config", "check")
     assert "\tnodes rack2\n" in one.run(["cat", "/etc/kvorum/storage.cfg"]).stdout
-    eventually(lambda: two.run(["readlink", "/etc/kvorum/local"]).stdout.strip() == "nodes/rack2", "the link follows")
-    eventually(lambda: nodes(two)["rack2"][1] == "NODE_STATE_ONLINE", "the agent follows")
+    assert two.run(["readlink", "/etc/kvorum/local"]).stdout.strip() == "nodes/rack2"
+    assert nodes(two)["rack2"][1] == "NODE_STATE_ONLINE"
     assert one.run(["ls", "/etc/kvorum/nodes"]).stdout.split() == ["n1", "rack2"]
     assert "not an address of this node" in refused(one, "node", "set-address", "rack2", "10.77.0.22")
     two.run(["ip", "address", "add", "10.77.0.22/24", "dev", "vmbr0"])
