@@ -3,7 +3,6 @@
 import json
 import os
 import re
-import socket
 import subprocess
 import time
 from collections.abc import Iterator
@@ -14,6 +13,7 @@ import requests
 
 from api.api_lab import Served
 from api.checks import Check, run
+from support.ports import free_port
 
 CLIENT = "prometheus-pve-exporter"
 START_S = 60.0
@@ -29,9 +29,7 @@ def exporter(program: Path, served: Served, directory: Path) -> Iterator[str]:
     settings.write_text(
         json.dumps({"default": {"user": user, "token_name": name, "token_value": secret, "verify_ssl": False}})
     )
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        address = f"127.0.0.1:{probe.getsockname()[1]}"
+    address = f"127.0.0.1:{free_port()}"
     command = [str(program), "--config.file", str(settings), "--web.listen-address", address]
     with (directory / "exporter.log").open("w") as log:
         process = subprocess.Popen(

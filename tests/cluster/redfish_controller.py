@@ -32,11 +32,12 @@ class Rack:
     """The tests' handle on the rack. `authority` is the controller's CA, untrusted by default."""
 
     def __init__(self, directory: Path) -> None:
+        # The support package is not on the path when this file runs as a script.
+        from support.ports import free_port
+
         self.directory = directory
         self.authority = directory / "authority.pem"
-        with socket.socket() as free:
-            free.bind(("127.0.0.1", 0))
-            self.port = int(free.getsockname()[1])
+        self.port = free_port()
         self._make_files()
         command = ["unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
         # Use a shell as PID 1: libvirt considers a killed QEMU gone only after it has been reaped.

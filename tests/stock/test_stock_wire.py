@@ -11,7 +11,8 @@ from pathlib import Path
 import pysyncobj.pickle
 from pysyncobj import SyncObj, SyncObjConf
 
-from support.raft_cluster import Cluster, free_port
+from support.ports import free_port
+from support.raft_cluster import Cluster
 
 
 class MakesDirectory:

@@ -1,9 +1,10 @@
 """A Knot DNS server on loopback. Signed updates may change example.test, in which the challenge of n1 is an alias."""
 
-import socket
 import subprocess
 import time
 from contextlib import contextmanager
+
+from support.ports import free_port
 
 SECRET = "c2VjcmV0IG9mIHRoZSB0ZXN0IEROUyBzZXJ2ZXIuLi4="
 CONFIG = """\
@@ -43,8 +44,7 @@ def credentials(server, secret=SECRET):
 @contextmanager
 def serving(home):
     """Run the server and yield its HOST:PORT."""
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        port = probe.getsockname()[1]
+    port = free_port()
     home.mkdir()
     (home / "knot.conf").write_text(CONFIG.format(home=home, port=port, secret=SECRET))
     (home / "example.test.zone").write_text(ZONE)

@@ -3,7 +3,6 @@
 import datetime
 import ipaddress
 import json
-import socket
 import threading
 import time
 import uuid
@@ -17,6 +16,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from clusterfs.raft import Address, Options, Replica, Status, TlsFiles
+
+from support.ports import free_port
 
 FAST = Options(election_timeout_min_s=0.4, election_timeout_max_s=0.8, heartbeat_s=0.08, tick_s=0.03)
 
@@ -119,12 +120,6 @@ class ListMachine:
             self.changed.notify_all()
 
 
-def free_port() -> int:
-    with socket.socket() as sock:
-        sock.bind(("127.0.0.1", 0))
-        return int(sock.getsockname()[1])
-
-
 def until(condition: Callable[[], bool], *, timeout_s: float = 15.0, what: str = "it") -> float:
     """Wait for a condition set by other threads; return the seconds taken."""
     begin = time.monotonic()
@@ -154,7 +149,9 @@ class Cluster:
         return uids
 
     def address(self, uid: str) -> Address:
-        return self.addresses.setdefault(uid, Address("127.0.0.1", free_port()))
+        if uid not in self.addresses:
+            self.addresses[uid] = Address("127.0.0.1", free_port())
+        return self.addresses[uid]
 
     def start(self, uid: str, *, joining: bool = False, tls: TlsFiles | None = None, epoch: int = 0) -> Replica:
         machine = self.machines[uid] = ListMachine()

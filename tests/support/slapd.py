@@ -1,7 +1,6 @@
 """OpenLDAP with TLS on loopback, with a few users and a group."""
 
 import datetime
-import socket
 import subprocess
 import time
 from collections.abc import Iterator
@@ -14,6 +13,8 @@ import ldap
 from ldap.modlist import addModlist
 
 from agent.pki import certificates
+
+from support.ports import free_port
 
 BASE = "dc=example,dc=org"
 READER, READERS_PASSWORD = f"cn=reader,{BASE}", "reads only"
@@ -63,12 +64,6 @@ class Slapd:
     @property
     def tls(self) -> dict[str, str]:
         return {"mode": "ldaps", "port": str(self.tls_port), "capath": f"{self.directory}/ca.pem"}
-
-
-def free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
 
 
 @contextmanager

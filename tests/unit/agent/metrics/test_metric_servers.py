@@ -23,6 +23,7 @@ from kvorum.config import Section, metric_servers
 from kvorum.errors import InvalidInput, NotFound, Unreachable
 
 from support.guest_fakes import FakeStore, fake_host
+from support.ports import free_port
 
 NOW = int(time.time())
 ODD = 'a b,c=d"e\\'
@@ -31,12 +32,6 @@ ODD = 'a b,c=d"e\\'
 def server(type_="influxdb", **options):
     entries = {"server": "127.0.0.1", **{key.replace("_", "-"): str(value) for key, value in options.items()}}
     return metric_servers.parse_server(Section.of(type_, "one", entries))
-
-
-def free_port():
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return probe.getsockname()[1]
 
 
 class Store(FakeStore):

@@ -23,6 +23,8 @@ from kvorum.errors import Unreachable
 from kvorum.ids import NodeUid
 from kvorum.node import Pki
 
+from support.ports import free_port
+
 SOURCE, TARGET = NodeUid("00000000-0000-4000-8000-000000000001"), NodeUid("00000000-0000-4000-8000-000000000002")
 
 
@@ -80,13 +82,6 @@ def nodes(directory: Path, *uids: NodeUid) -> list[Pki]:
         key_files.install(pki, ca=authority.certificate, certificate=signed, key=certificates.key_to_pem(key))
         made.append(pki)
     return made
-
-
-def free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port: int = probe.getsockname()[1]
-        return port
 
 
 async def test_the_tunnel_carries_bytes_both_ways_and_leaves_no_socket(tmp_path: Path) -> None:

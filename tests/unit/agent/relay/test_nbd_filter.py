@@ -14,7 +14,8 @@ from agent.relay.nbd_filter import Ranges, ZeroFilter
 from agent.storage import nbd_server
 from agent.storage.sources import FileSource
 
-from ..migration.test_streams import SOURCE, TARGET, free_port, nodes  # noqa: TID252
+from ..migration.test_streams import SOURCE, TARGET, nodes  # noqa: TID252
+from support.ports import free_port
 
 MIB = 2**20
 RANGES = st.tuples(st.integers(0, 30), st.integers(1, 6)).map(lambda pair: (pair[0], sum(pair)))

@@ -31,6 +31,8 @@ from kvorum.v1 import (
 from kvorum.v1.cluster_pb2_grpc import ClusterServiceStub
 from kvorum.v1.store_pb2_grpc import StoreServiceStub
 
+from support.ports import free_port
+
 # The services that work without hypervisors.
 SERVICES = ("access", "certificate", "cluster", "event", "history", "lock", "notification", "options",
             "overview", "realm",
@@ -352,12 +354,6 @@ class FakeNode:
         with contextlib.suppress(OSError), socket.create_connection((self.address, self.world.port), timeout=1):
             return True
         return False
-
-
-def free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
 
 
 class FakeWorld:

@@ -20,7 +20,8 @@ from clusterfs.raft.messages import (
     encode,
 )
 
-from support.raft_cluster import Cluster, free_port, until
+from support.ports import free_port
+from support.raft_cluster import Cluster, until
 from unit.clusterfs.raft.test_transport import Stranger
 
 MAX_GROWTH_BYTES = 96 * 2**20

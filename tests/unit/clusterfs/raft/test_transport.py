@@ -22,7 +22,8 @@ from clusterfs.raft.messages import AnyMessage, OutOfBand, decode, encode
 from clusterfs.raft.transport import ConnectionEvent
 
 from support.counting import count_calls
-from support.raft_cluster import Authority, Cluster, free_port, until
+from support.ports import free_port
+from support.raft_cluster import Authority, Cluster, until
 
 
 class Stranger:

@@ -1,7 +1,6 @@
 """Run Debian's real fence agents against a file-backed power switch and an IPMI simulator."""
 
 import os
-import socket
 import subprocess
 import time
 from collections.abc import Iterator
@@ -14,6 +13,8 @@ from ha.fencing.agent_output import without_secrets
 from ha.fencing.agents import agent_input, self_test, switch_off
 from ha.fencing.config import AgentCall, FenceMethod
 from ha.keeper.processes import read_stat
+
+from support.ports import free_port
 
 PASSWORD = "fence me in"
 
@@ -146,9 +147,7 @@ def controller(tmp_path: Path) -> Iterator[tuple[FenceMethod, Path]]:
     power.write_text("1\n")
     script.write_text(CHASSIS.format(power=power))
     script.chmod(0o755)
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as free:
-        free.bind(("127.0.0.1", 0))
-        port = free.getsockname()[1]
+    port = free_port()
     config.write_text(CONTROLLER.format(port=port, script=script, password="secret"))
     commands = tmp_path / "commands"
     commands.write_text("mc_setbmc 0x20\nmc_add 0x20 0 no-device-sdrs 0x23 9 8 0x9f 0x1291 0xf02\nmc_enable 0x20\n")

@@ -30,6 +30,7 @@ from kvorum.v1.access_pb2_grpc import AccessServiceStub
 from kvorum.v1.cluster_pb2_grpc import ClusterServiceStub
 from kvorum.v1.store_pb2_grpc import StoreServiceStub
 
+from support.ports import free_port
 from unit.agent.services.access.test_access import PASSWORD, SECRET, TOKEN, Site, site  # noqa: F401 - a fixture
 
 MINE = f"alice@pve!ci={SECRET}"
@@ -105,9 +106,7 @@ async def test_client_verifies_cluster_fingerprint(site: Site) -> None:  # noqa:
 
 
 async def test_dead_node_is_skipped(site: Site) -> None:  # noqa: F811
-    with socket.socket() as nobody:
-        nobody.bind(("127.0.0.1", 0))
-        dead = f"127.0.0.1:{nobody.getsockname()[1]}"
+    dead = f"127.0.0.1:{free_port()}"
 
     def ask() -> str:
         with kvorum.connect(f"{dead},{site.node.target}", token=MINE, ca=ca_of(site)) as client:

@@ -26,6 +26,7 @@ from kvorum.v1.acme_pb2_grpc import AcmeServiceStub
 from kvorum.v1.certificate_pb2_grpc import CertificateServiceStub
 
 from support import knot
+from support.ports import free_port
 
 NOW = datetime.datetime.now(datetime.UTC)
 START_S = TASK_S = 60.0
@@ -79,11 +80,7 @@ async def acme(world: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, dns_
         (tmp_path / name).write_bytes(content)
     # Trust it like a private CA installed on the host.
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
-    ports = []
-    for _ in range(3):
-        with socket.socket() as probe:
-            probe.bind(("127.0.0.1", 0))
-            ports.append(probe.getsockname()[1])
+    ports = [free_port() for _ in range(3)]
     settings = {
         "listenAddress": f"127.0.0.1:{ports[0]}",
         "managementListenAddress": f"127.0.0.1:{ports[1]}",
