@@ -4,7 +4,6 @@ gRPC cannot add a port to a running server, so the TLS servers are separate, and
 leaves. All servers share the service objects that `agent.services` registers.
 """
 
-import datetime
 import fcntl
 import logging
 import os
@@ -24,6 +23,7 @@ from kvorum.errors import KvorumError, Refused, Unreachable
 from kvorum.rpc import RESPONSE_MAX_BYTES
 
 from .interceptor import AuthInterceptor, Identify
+from .tls_credentials import Roots, server_credentials
 
 log = logging.getLogger(__name__)
 
@@ -155,7 +155,7 @@ async def listen_with_tls(
     *,
     certificate: bytes,
     key: bytes,
-    roots: Callable[[datetime.datetime], bytes] | None,
+    roots: Roots | None,
     identify: Identify,
     explain: Callable[[KvorumError], KvorumError],
 ) -> Listener:
@@ -167,14 +167,7 @@ async def listen_with_tls(
     options = TLS_OPTIONS if roots is not None else ANONYMOUS_OPTIONS
     server = grpc.aio.server(interceptors=[AuthInterceptor(identify, explain, services.access)], options=options)
     services.serve_on(server)
-
-    def configuration() -> grpc.ServerCertificateConfiguration:
-        trusted = roots(datetime.datetime.now(datetime.UTC)) if roots is not None else None
-        return grpc.ssl_server_certificate_configuration([(key, certificate)], trusted)
-
-    credentials = grpc.dynamic_ssl_server_credentials(
-        configuration(), configuration, require_client_authentication=roots is not None
-    )
+    credentials = server_credentials(certificate, key, roots)
     socket.parent.mkdir(parents=True, exist_ok=True)
     before = os.umask(0o177)
     try:
