@@ -1,5 +1,6 @@
-"""Options shared by all tests: soak selection, golden files and the check for leftover resources."""
+"""Options shared by all tests: soak selection, golden files and the checks for crashes and leftover resources."""
 
+import re
 import sys
 import time
 from pathlib import Path
@@ -11,8 +12,12 @@ import pytest
 from hypothesis import HealthCheck, settings
 from leftovers import Traces, observe
 
+from lab.cluster import Lab
+
 # Recently killed processes may still be exiting.
 MAX_WAIT_S = 10.0
+# SIGABRT, SIGBUS and SIGSEGV. Tests kill daemons only with other signals.
+CRASH = re.compile(r".* kvorum-\w+: exited with status -(?:6|7|11) .*")
 
 before = pytest.StashKey[Traces]()
 
@@ -44,6 +49,24 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if not config.getoption("soak"):
         config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("soak")])
         items[:] = [item for item in items if not item.get_closest_marker("soak")]
+
+
+@pytest.fixture(scope="session", autouse=True)
+def report_lab_crashes():
+    """Make `Lab.down` fail if a daemon has crashed. The node restarts it, so a test would not notice."""
+    down = Lab.down
+
+    def checked_down(lab):
+        try:
+            consoles = lab.layout.directory.glob("n*/console.log")
+            crashes = [f"{log}: {line}" for log in consoles for line in CRASH.findall(log.read_text(errors="replace"))]
+        finally:
+            down(lab)
+        assert not crashes
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Lab, "down", checked_down)
+        yield
 
 
 def pytest_sessionstart(session: pytest.Session) -> None:

@@ -54,6 +54,14 @@ if [ "$4" = tcg ]; then
     printf '[Service]\nEnvironment=KVORUM_ACCEL=tcg\n' >/etc/systemd/system/kvorum-agent.service.d/accel.conf
 fi
 
+# systemd restarts a crashed daemon, so a test would not notice. `managed` in group.py reads these lines on the console.
+install /dev/stdin /usr/local/sbin/report-crash <<'SCRIPT'
+#!/bin/sh
+echo "<2>crashed with signal $1: $(tr '\0\n' '  ' <"/proc/$2/cmdline" | cut -c -200)" >/dev/kmsg
+SCRIPT
+printf 'kernel.core_pattern=|/usr/local/sbin/report-crash %%s %%P\nkernel.printk_devkmsg=on\n' |
+    install -D -m 644 /dev/stdin /etc/sysctl.d/90-report-crash.conf
+
 # Tests start the servers that they need.
 for unit in nfs-server nfs-blkmap rpcbind smbd nmbd samba-ad-dc tgt smartmontools rbdmap e2scrub_reap multipathd; do
     rm -f /etc/systemd/system/*.wants/$unit.service

@@ -7,6 +7,7 @@ import fcntl
 import hashlib
 import io
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -31,6 +32,7 @@ STATE = CACHE / "hosts" / (os.environ.get("HOSTS") or hashlib.sha256(bytes(ROOT)
 IMAGE = ROOT / "packaging/image"
 # Compiling the AppArmor profiles takes half of an emulated first boot, so later hosts reuse the result.
 APPARMOR_CACHE = CACHE / f"{SUITE}-apparmor.tar"
+CRASH = re.compile(r"crashed with signal \d+: /usr/lib/kvorum/.*")
 
 
 def output(*command):
@@ -175,9 +177,11 @@ def destroy(directory):
 
 @contextmanager
 def managed(group):
-    """Destroy the group afterwards, or pause it if KEEP is set."""
+    """Destroy the group afterwards, or pause it if KEEP is set. Fails if one of Kvorum's programs has crashed."""
     try:
         yield group
+        crashes = [f"{host.name} {line}" for host in group.hosts for line in CRASH.findall(host.console())]
+        assert not crashes, crashes
     finally:
         group.pause() if os.environ.get("KEEP") else group.destroy()
 
