@@ -129,5 +129,6 @@ PIECES = (
     Piece("fault-ha-conditions", ("make", "fault-ha", "ROUNDS=0", "CONDITIONS=hung/full/wrong/old/node"), 26, CODE),
     Piece("sim-ha", ("make", "soak-sim-ha"), 26, CODE),
     *partition("soak", "tests/", SOAK, options=["--deselect=tests/upgrade/"]),
-    *partition("test-host", "tests/host/", HOST),
+    # Captured output would be lost if the piece exceeds its time.
+    *partition("test-host", "tests/host/", HOST, options=["--capture=tee-sys"]),
 )
