@@ -12,7 +12,7 @@ import os
 import msgspec
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
-from agent.pki import join_token
+from agent.pki import join_token, trust_store
 from agent.pki.certificates import fingerprint, parse_address, sign_node
 from agent.pki.join_token import StoredToken
 from kvorum.config.quotas import QUOTAS_CFG
@@ -46,7 +46,7 @@ class _Expiring(msgspec.Struct):
 
 
 async def make_token(core: MembershipContext, *, ttl_s: int, author: str) -> join_token.JoinToken:
-    """Create and store a join token that every member accepts. Raises NoQuorum or InvalidInput."""
+    """Create and store a join token that every member accepts. Raises NoQuorum, InvalidInput or Refused."""
     core.require_identity()
     ca = await core.clusterfs.read(CA_CERTIFICATE)
     if ca is None:
@@ -57,13 +57,19 @@ async def make_token(core: MembershipContext, *, ttl_s: int, author: str) -> joi
         now=core.now(),
         random=os.urandom(join_token.ID_BYTES + join_token.SECRET_BYTES),
     )
+    await _forget_expired(core)
+    unused = len(await core.clusterfs.entries(join_token.TOKENS_DIRECTORY))
+    if unused >= trust_store.MAX_TOKENS:
+        raise Refused(
+            f"the cluster has {unused} unused join tokens, and the limit is {trust_store.MAX_TOKENS}",
+            remedy=f"use one, or delete some from {join_token.TOKENS_DIRECTORY} in the config store",
+        )
     kept = join_token.stored(token, author=author)
     await _create(
         core, join_token.entry_path(token.id), msgspec.json.encode(kept), author=author, reason="join token made"
     )
     if core.presence.trust is not None:
         core.presence.trust.add(kept)
-    await _forget_expired(core)
     return token
 
 

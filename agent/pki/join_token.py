@@ -13,6 +13,7 @@ import re
 from dataclasses import dataclass
 
 import msgspec
+from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
@@ -116,9 +117,12 @@ def entry_path(token_id: str) -> str:
 def parse_stored(content: bytes) -> StoredToken:
     """Parse a stored token record. Raises PermissionDenied if it is corrupt."""
     try:
-        return msgspec.json.decode(content, type=StoredToken)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        token = msgspec.json.decode(content, type=StoredToken)
+        # gRPC would ignore every trusted root that follows a malformed one.
+        x509.load_pem_x509_certificate(token.certificate.encode())
+    except (msgspec.DecodeError, ValueError, x509.InvalidVersion) as error:
         raise PermissionDenied(f"the join token's entry is damaged: {error}", remedy=NEW_TOKEN) from error
+    return token
 
 
 def require_unexpired(expires: int, *, now: datetime.datetime) -> None:
@@ -135,14 +139,17 @@ def require_unexpired(expires: int, *, now: datetime.datetime) -> None:
 def unknown_token() -> PermissionDenied:
     """Return the error for a well-formed token that is not in the store."""
     return PermissionDenied(
-        "unknown join token: it has been used already or was revoked", remedy=NEW_TOKEN, details={"field": "token"}
+        "unknown join token: it has been used already or was revoked",
+        remedy=f"{NEW_TOKEN}; if this one is new, join through a member that has quorum",
+        details={"field": "token"},
     )
 
 
 def wrong_authority(address: str) -> Refused:
     return Refused(
         f"{address} does not belong to the cluster that issued the join token: CA mismatch",
-        remedy="check the address; if it is correct, the connection may be intercepted. " + NEW_TOKEN.capitalize(),
+        remedy="check the address. If the cluster's CA was renewed, wait a minute; otherwise the connection may be "
+        "intercepted. " + NEW_TOKEN.capitalize(),
         details={"field": "address"},
     )
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import datetime
+import json
 import time
 from collections.abc import Callable
 from typing import Any
@@ -11,6 +12,7 @@ import pytest
 from agent.health.model import Finding, Severity
 from agent.membership import join as membership_join
 from agent.membership import qemu_certificate
+from agent.pki import join_token, trust_store
 from kvorum import errors
 from kvorum.cli.nodes.cluster import node_row
 from kvorum.v1 import cluster_pb2 as pb
@@ -99,6 +101,29 @@ async def test_a_used_token_is_refused(world: Any, raises: Any) -> None:
     with raises(errors.PermissionDenied, "used already"):
         await join(world, first, third, token)
     assert third.is_untouched()
+
+
+async def test_a_damaged_token_leaves_the_others_usable(world, caplog):
+    first = await found(world)
+    damaged, good = sorted([await token_of(first), await token_of(first)])
+    path = join_token.entry_path(join_token.parse_token(damaged).id)
+    record = json.loads(first.store.entries[path].content)
+    lines = record["certificate"].splitlines(keepends=True)
+    record["certificate"] = "".join(lines[:2] + lines[3:])
+    await first.files.WriteEntry(store_pb2.WriteEntryRequest(path=path, content=json.dumps(record).encode()))
+    assert (await join(world, first, await world.node(), good)).name == "nodes/n2"
+    await eventually(lambda: f"{path}: the join token's entry is damaged" in caplog.text)
+
+
+async def test_no_more_tokens_are_issued_than_are_trusted(world, raises, monkeypatch):
+    monkeypatch.setattr(trust_store, "MAX_TOKENS", 2)
+    first = await found(world)
+    await token_of(first, 60)
+    await token_of(first)
+    with raises(errors.Refused, "2 unused join tokens"):
+        await token_of(first)
+    first.agent.core.now = lambda: datetime.datetime.now(datetime.UTC) + datetime.timedelta(seconds=61)
+    assert await token_of(first)
 
 
 async def test_invalid_tokens_change_nothing(world: Any, raises: Any) -> None:
