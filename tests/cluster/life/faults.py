@@ -123,7 +123,9 @@ def wrong_clock(state, rng):
     skip_if(len(state.nodes) < len(MACHINES))
     machine = pick(rng, state.nodes)
     yield _inject(machine, "shift_clock", rng.choice([-1, 1]) * rng.choice([3600, 40 * DAY_S]))
+    state.wrong_clock = machine
     yield from _ordinary(state, rng, 6)
+    state.wrong_clock = ""
     yield _reported("clock-offset", state.nodes[machine])
     yield _inject(machine, "clear")
     yield _excuse("clock-offset")

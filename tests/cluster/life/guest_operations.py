@@ -189,9 +189,14 @@ def back_up(state, rng):
 def prune(state, rng):
     vmid = pick(rng, state.backups).guest.vmid
     identity = state.guests[vmid].identity if vmid in state.guests else state.last_deleted[vmid]
-    for backup in [one for one in state.backups if one.guest.identity == identity][:-1]:
+    older = [one for one in state.backups if one.guest.identity == identity][:-1]
+    line = f"backup prune shared keep-last=1 --vmid {vmid}"
+    if older and state.entry == state.wrong_clock:
+        yield Command(line, error="clock may be wrong")
+        return
+    for backup in older:
         state.backups.remove(backup)
-    yield Command(f"backup prune shared keep-last=1 --vmid {vmid}")
+    yield Command(line)
 
 
 @OPERATIONS.add(2)

@@ -79,6 +79,8 @@ class State:
     nodes: dict[str, str] = field(default_factory=lambda: {machine: machine for machine in MACHINES})
     # The machine that the clients are connected to.
     entry: str = "n1"
+    # The machine whose clock is wrong, if any.
+    wrong_clock: str = ""
     guests: dict[int, Guest] = field(default_factory=dict)
     # By identity, also of deleted guests.
     pools: dict[int, str] = field(default_factory=dict)
