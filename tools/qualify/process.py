@@ -15,7 +15,7 @@ from tools.qualify.plan import Piece
 GRACE_S = 120
 # These would shorten or redirect a suite. make also passes on the variables of its own command line.
 OVERRIDES = re.compile(
-    r"(GNU)?MAKE\w*|MFLAGS|PYTEST_\w+|MODEL_\w+|HYPOTHESIS_\w+|KVORUM_(?!MIRROR$|BUILD_CACHE$)\w+"
+    r"(GNU)?MAKE\w*|MFLAGS|PYTEST_\w+|MODEL_\w+|LIFE_\w+|HYPOTHESIS_\w+|KVORUM_(?!MIRROR$|BUILD_CACHE$)\w+"
     r"|ARGS|FIRST|HOSTS|KEEP|MINUTES|NODES|ONLY|PROFILE|REWRITE|ROOT|ROUNDS|SEEDS?|SUITE"
 )
 PYTEST_PASSED = re.compile(rb"\b[1-9]\d* passed\b.* in [\d.]+s")

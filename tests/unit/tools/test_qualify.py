@@ -209,7 +209,7 @@ def test_pytest_must_pass_a_test(repo, monkeypatch):
 
 
 def test_variables_of_make_do_not_reach_a_piece(repo, monkeypatch):
-    for name in ("MAKEFLAGS", "MINUTES", "ONLY", "MODEL_STEPS", "KVORUM_HA_SEEDS", "KVORUM_MIRROR"):
+    for name in ("MAKEFLAGS", "MINUTES", "ONLY", "MODEL_STEPS", "LIFE_STEPS", "KVORUM_HA_SEEDS", "KVORUM_MIRROR"):
         monkeypatch.setenv(name, "inherited")
     repo.qualify([piece("a", "env | grep =inherited")], "run")
     assert (repo.path / "build/qualify/a.log").read_text() == "KVORUM_MIRROR=inherited\n"
