@@ -66,6 +66,9 @@ class StoreCache:
         """Reload all files, ignoring a listing that is older than the cache. Raises Unreachable or Refused."""
         files: dict[str, store_pb2.Entry] = {}
         listed: dict[str, int] = {}
+        # Watch from before the first read: a path that is missing has no index, and may appear before the next read.
+        # Events that a listing already includes are skipped.
+        index = (await self._store.get_at("")).applied_index
         for top in ROOTS:
             try:
                 found = await self._store.list(top, recursive=True, with_content=True)
@@ -77,8 +80,6 @@ class StoreCache:
             with suppress(NotFound):
                 answer = await self._store.get_at(path)
                 files[path], listed[path] = answer.entry, answer.applied_index
-        # Watch from the oldest listing. Events that a later listing already includes are skipped.
-        index = min(listed.values(), default=0)
         if index >= self.index and index:
             has_changed = {path: entry.version for path, entry in files.items()} != {
                 path: entry.version for path, entry in self.files.items()

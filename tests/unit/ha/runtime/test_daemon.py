@@ -52,7 +52,7 @@ def _local(memory: lrm.LrmState, **changes: Any) -> lrm.LocalView:
 
 
 async def test_new_epoch_reloads_store_even_if_log_is_shorter() -> None:
-    store: Any = SimpleNamespace(list=never)
+    store: Any = SimpleNamespace(get_at=never)
     executor: Any = SimpleNamespace(starting=never)
     rounds = HaLoop(store, Any, executor, Any)  # type: ignore[arg-type]
     async with asyncio.TaskGroup() as group:

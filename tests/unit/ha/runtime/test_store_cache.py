@@ -1,5 +1,7 @@
 """The store cache: listed once, then updated by a watch."""
 
+import asyncio
+import itertools
 from typing import Any, cast
 
 import pytest
@@ -8,6 +10,8 @@ from clusterfs.client import Listing, StoreClient
 from ha.runtime.store_cache import StoreCache
 from kvorum.errors import NotFound
 from kvorum.v1 import store_pb2
+
+from support.served_store import served_store
 
 
 def _entry(path: str, version: int) -> store_pb2.Entry:
@@ -27,7 +31,9 @@ class FakeStore:
         return Listing(tuple(_entry(f"{path}/{name}", version) for name, version in files.items()), index)
 
     async def get_at(self, path: str) -> store_pb2.GetEntryResponse:
-        raise NotFound(f"there is no {path}")
+        if path:
+            raise NotFound(f"there is no {path}")
+        return store_pb2.GetEntryResponse(applied_index=min(index for index, _ in self.tops.values()))
 
 
 async def _mirror(**tops: tuple[int, dict[str, int]]) -> tuple[StoreCache, list[int]]:
@@ -41,7 +47,7 @@ def _told(index: int, **change: Any) -> store_pb2.WatchEntriesResponse:
     return store_pb2.WatchEntriesResponse(index=index, **change)
 
 
-async def test_load_lists_all_files_and_uses_oldest_index() -> None:
+async def test_load_lists_all_files() -> None:
     mirror, changes = await _mirror(ha=(40, {"resources.cfg": 12}), nodes=(42, {"n1/lxc/101.conf": 41}))
     assert sorted(mirror.files) == ["ha/resources.cfg", "nodes/n1/lxc/101.conf"]
     assert (mirror.index, mirror.revision, len(changes)) == (40, 1, 1)
@@ -109,3 +115,47 @@ async def test_a_removed_directory_ha_is_empty() -> None:
     mirror, _ = await _mirror(nodes=(42, {"n1/x": 2}))
     assert sorted(mirror.files) == ["nodes/n1/x"]
     assert mirror.index == 42
+
+
+@pytest.mark.parametrize("reads_before", range(1, 6))
+@pytest.mark.parametrize("known", ["user.cfg", "nodes/n1/lrm_status", "storage.cfg"])
+async def test_files_that_arrive_during_the_load_are_not_missed(tmp_path, monkeypatch, known, reads_before) -> None:
+    """A node that has just joined loads its cache while its replica catches up."""
+    arriving = {"ha/manager_status", "nodes/n2/qemu-server/100.conf", "datacenter.cfg", "storage.cfg"}
+    async with served_store(tmp_path) as store:
+        store.write(known)
+        pending = sorted(arriving - {known})
+        reads = itertools.count(1)
+
+        def catch_up():
+            while pending:
+                store.write(pending.pop())
+
+        def counted(read):
+            async def call(path, **options):
+                try:
+                    return await read(path, **options)
+                finally:
+                    if next(reads) == reads_before:
+                        catch_up()
+
+            return call
+
+        for name in ("list", "get_at"):
+            monkeypatch.setattr(store.client, name, counted(getattr(store.client, name)))
+        changed = asyncio.Event()
+        mirror = StoreCache(store.client, changed.set)
+        running = asyncio.create_task(mirror.run())
+        try:
+            async with asyncio.timeout(20):
+                await changed.wait()
+                catch_up()
+                store.write("ha/last")
+                store.machine.settled()
+                while "ha/last" not in mirror.files:
+                    changed.clear()
+                    await changed.wait()
+        finally:
+            running.cancel()
+            await asyncio.wait([running])
+        assert arriving <= mirror.files.keys()

@@ -69,7 +69,7 @@ class Store:
         return self.entries[path]
 
     async def get_at(self, path: str, **_more: Any) -> store_pb2.GetEntryResponse:
-        return store_pb2.GetEntryResponse(entry=await self.get(path), applied_index=self.index)
+        return store_pb2.GetEntryResponse(entry=await self.get(path) if path else None, applied_index=self.index)
 
     async def list(self, path: str = "", **_more: Any) -> Listing:
         below = [self.entries[name] for name in sorted(self.entries) if name.startswith(f"{path}/")]
