@@ -194,7 +194,7 @@ class AccessCache:
             if not self.is_followed:
                 # A replica that has just started may be missing recent revocations.
                 await self._catch_up()
-            if not self.is_followed or touched(change) & FILES:
+            if not self.is_followed or touched(change):
                 await self.reload()
                 self.is_followed = True
 
@@ -255,16 +255,9 @@ def _disable_orphaned_users(config: UserConfig, realms: Realms) -> UserConfig:
 
 
 def touched(change: store_pb2.WatchEntriesResponse) -> set[str]:
-    """Return the paths affected by a change, including watched files inside a deleted directory."""
-    match change.WhichOneof("change"):
-        case "written":
-            return {change.written.path}
-        case "deleted":
-            return {change.deleted} | {path for path in FILES if path.startswith(f"{change.deleted}/")}
-        case "moved":
-            return {change.moved.path, change.moved.entry.path}
-        case _:
-            return set()
+    """Return the files of `FILES` that a change affects, also by deleting or moving their directory."""
+    changed = {change.written.path, change.deleted, change.moved.path, change.moved.entry.path} - {""}
+    return {path for path in FILES for one in changed if f"{path}/".startswith(f"{one}/")}
 
 
 def _factors(content: bytes) -> FactorFile | None:

@@ -119,8 +119,8 @@ class StoreCache:
                     self._changed(path)
             case "moved":
                 source, entry = change.moved.path, change.moved.entry
-                if self._below(source):
-                    return False  # a whole directory was moved
+                if entry.kind == store_pb2.ENTRY_KIND_DIRECTORY:
+                    return False  # the event does not list the directory's files
                 if self._is_newer(source, change.index) and self.files.pop(source, None) is not None:
                     self._changed(source)
                 if self._is_newer(entry.path, change.index):

@@ -7,7 +7,7 @@ from typing import Any, cast
 import pytest
 
 from agent.access.authn.secret_files import REVOKED_TICKETS
-from agent.access.cache import AccessCache
+from agent.access.cache import AccessCache, touched
 from agent.services.access import access_messages
 from agent.store.connection import LocalClusterfs
 from kvorum.config import user_cfg
@@ -41,6 +41,14 @@ async def test_revocation_survives_clusterfs_restart(is_followed: bool) -> None:
             await asyncio.sleep(0)
     assert (await register.known()).revoked == {"alice@pve": 7}
     following.cancel()
+
+
+@pytest.mark.parametrize(
+    ("source", "target", "needs_reload"), [("sdn", "sdn.old", True), ("sdn.old", "sdn", True), ("sd", "other", False)]
+)
+def test_a_moved_directory_changes_the_files_in_it(source, target, needs_reload):
+    move = store_pb2.WatchEntriesResponse.Move(path=source, entry=store_pb2.Entry(path=target))
+    assert bool(touched(store_pb2.WatchEntriesResponse(moved=move))) == needs_reload
 
 
 async def test_a_reload_parses_only_changed_lines(monkeypatch):

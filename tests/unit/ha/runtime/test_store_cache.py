@@ -2,11 +2,13 @@
 
 import asyncio
 import itertools
+from contextlib import asynccontextmanager
 from typing import Any, cast
 
 import pytest
 
 from clusterfs.client import Listing, StoreClient
+from clusterfs.state.commands import Move
 from ha.runtime.store_cache import StoreCache
 from kvorum.errors import NotFound
 from kvorum.v1 import store_pb2
@@ -45,6 +47,26 @@ async def _mirror(**tops: tuple[int, dict[str, int]]) -> tuple[StoreCache, list[
 
 def _told(index: int, **change: Any) -> store_pb2.WatchEntriesResponse:
     return store_pb2.WatchEntriesResponse(index=index, **change)
+
+
+@asynccontextmanager
+async def following(store):
+    """Yield a loaded cache of a served store, and a function that waits until it has seen all changes."""
+    changed = asyncio.Event()
+    mirror = StoreCache(store.client, changed.set)
+
+    async def catch_up():
+        store.write("nodes/last")
+        store.machine.settled()
+        while "nodes/last" not in mirror.files:
+            changed.clear()
+            await changed.wait()
+
+    async with asyncio.timeout(20), asyncio.TaskGroup() as group:
+        running = group.create_task(mirror.run())
+        await changed.wait()
+        yield mirror, catch_up
+        running.cancel()
 
 
 async def test_load_lists_all_files() -> None:
@@ -97,11 +119,16 @@ async def test_relevant_changes_are_applied_and_notified(change: dict[str, Any],
     assert sorted(snapshot) == ["ha/a", "nodes/n1/x"], "an earlier snapshot must not change"
 
 
-async def test_directory_move_requires_reload() -> None:
-    mirror, _ = await _mirror(ha=(42, {}), nodes=(42, {"n1/x": 2}))
-    assert not mirror.apply(
-        _told(43, moved=store_pb2.WatchEntriesResponse.Move(path="nodes/n1", entry=_entry("nodes/n9", 43)))
-    )
+@pytest.mark.parametrize(("source", "target"), [("ha", "ha.old"), ("saved", "nodes/n2"), ("nodes/n1", "nodes/n9")])
+async def test_a_moved_directory_takes_its_files_along(tmp_path, source, target) -> None:
+    async with served_store(tmp_path) as store:
+        for path in ("ha/file", "saved/file", "nodes/n1/file"):
+            store.write(path)
+        async with following(store) as (mirror, catch_up):
+            store.apply(Move(source, target))
+            await catch_up()
+        assert f"{source}/file" not in mirror.files
+        assert (f"{target}/file" in mirror.files) == target.startswith("nodes/")
 
 
 async def test_an_older_listing_changes_nothing() -> None:
@@ -127,7 +154,7 @@ async def test_files_that_arrive_during_the_load_are_not_missed(tmp_path, monkey
         pending = sorted(arriving - {known})
         reads = itertools.count(1)
 
-        def catch_up():
+        def arrive():
             while pending:
                 store.write(pending.pop())
 
@@ -137,25 +164,13 @@ async def test_files_that_arrive_during_the_load_are_not_missed(tmp_path, monkey
                     return await read(path, **options)
                 finally:
                     if next(reads) == reads_before:
-                        catch_up()
+                        arrive()
 
             return call
 
         for name in ("list", "get_at"):
             monkeypatch.setattr(store.client, name, counted(getattr(store.client, name)))
-        changed = asyncio.Event()
-        mirror = StoreCache(store.client, changed.set)
-        running = asyncio.create_task(mirror.run())
-        try:
-            async with asyncio.timeout(20):
-                await changed.wait()
-                catch_up()
-                store.write("ha/last")
-                store.machine.settled()
-                while "ha/last" not in mirror.files:
-                    changed.clear()
-                    await changed.wait()
-        finally:
-            running.cancel()
-            await asyncio.wait([running])
+        async with following(store) as (mirror, catch_up):
+            arrive()
+            await catch_up()
         assert arriving <= mirror.files.keys()
