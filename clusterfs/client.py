@@ -8,6 +8,7 @@ import asyncio
 import os
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self, TypeVar
@@ -18,9 +19,10 @@ import grpc.aio
 from clusterfs import write_batches
 from clusterfs.listing import Listing as Listing  # noqa: PLC0414 - re-exported
 from clusterfs.listing import ListingCopy
+from clusterfs.state.path_rules import guest_at
 from kvorum._internal import dry_run
 from kvorum._internal.timeouts import WRITE_TIMEOUT_S
-from kvorum.errors import Cancelled, KvorumError, Unreachable, Unsupported
+from kvorum.errors import Cancelled, KvorumError, NotFound, Unreachable, Unsupported
 from kvorum.node import CLUSTERFS_SOCKET
 from kvorum.rpc import _CLASSES, from_rpc_error
 from kvorum.v1 import (
@@ -238,12 +240,22 @@ class StoreClient:
         source: str = "",
         deadline_s: float = WRITE_S,
     ) -> store_pb2.Entry:
-        """Rename an entry and return it with its new path."""
+        """Rename an entry and return it with its new path.
+
+        For a guest's config, this recreates the node's `qemu-server` or `lxc` directory if it has been removed.
+        """
         request = store_pb2.MoveEntryRequest(
             path=path, new_path=new_path, expected_version=expected_version, replace=replace, reason=reason
         )
-        answer = await self._call(self._store.MoveEntry, request, deadline_s, author=author, source=source)
-        return answer.entry
+        send = partial(self._call, self._store.MoveEntry, request, deadline_s, author=author, source=source)
+        try:
+            return (await send()).entry
+        except NotFound:
+            if guest_at(tuple(new_path.split("/"))) is None:
+                raise
+        directory = new_path.rpartition("/")[0]
+        await self.write(directory, directory=True, reason=reason, author=author, source=source, deadline_s=deadline_s)
+        return (await send()).entry
 
     async def delete(
         self,

@@ -239,6 +239,19 @@ async def test_errors_keep_their_type(node: Node, call: Any, error: type[errors.
         await call(node.client)
 
 
+async def test_a_guest_moves_to_a_node_whose_guest_directory_was_removed(node: Node) -> None:
+    await node.activate()
+    old, new = "nodes/n2/lxc/100.conf", "nodes/n1/lxc/100.conf"
+    written = await node.client.write(old, b"", parents=True)
+    await node.client.delete("nodes/n1/lxc")
+    for nowhere in ("nodes/n9/lxc/100.conf", "nodes/n1/other/100.conf"):
+        with pytest.raises(errors.NotFound):
+            await node.client.move(old, nowhere)
+    assert (await node.client.move(old, new, expected_version=written.version)).path == new
+    with pytest.raises(errors.NotFound):
+        await node.client.move(old, new)
+
+
 async def test_no_quorum_names_missing_nodes_and_allows_local_reads(node: Node) -> None:
     await node.activate()
     await node.client.add_member(OTHER)
