@@ -264,17 +264,15 @@ def _decode(content: bytes, kind: type[T], path: str) -> T:
         return kind()
     try:
         if (found := msgspec.json.decode(content, type=_Header).format) > FORMAT:
-            raise ConfigError(
-                f"{path} has format {found}, but this release supports up to {FORMAT}: upgrade this node", path=path
-            )
+            message = f"{path} has format {found}, but this release supports up to {FORMAT}"
+            raise ConfigError(message, path=path, remedy="upgrade this node")
         try:
             return msgspec.json.decode(content, type=kind)
         except msgspec.ValidationError:
             return msgspec.convert(_with_known_remedies(msgspec.json.decode(content)), type=kind)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise ConfigError(
-            f"invalid HA status file: {error}", path=path, remedy="restore it from the store's history"
-        ) from error
+        remedy = f"restore the last valid version that 'kvorum store log {path}' lists"
+        raise ConfigError(f"invalid HA status file {path}: {error}", path=path, remedy=remedy) from error
 
 
 def _with_known_remedies(raw: object) -> object:

@@ -17,6 +17,7 @@ from ha.configuration import FILES, check, load_configuration
 from ha.fencing import self_tests
 from ha.fencing.config import FENCE_CFG, FenceConfig, parse_fence_config
 from ha.lease_state import boottime
+from ha.leases import may_fence
 from ha.placement.balance import BalanceHistory
 from ha.placement.choice import summary
 from ha.runtime.incident_publisher import STATUS_KEY, KeeperReport
@@ -32,6 +33,7 @@ from ha.runtime.load_reports import LoadReports
 from ha.runtime.obstacle_cache import ObstacleCache
 from ha.runtime.store_cache import StoreCache
 from ha.slot import gossip
+from ha.status import State
 from ha.view import View
 from kvorum.errors import ConfigError, KvorumError, NoQuorum, NotFound, Refused
 from kvorum.ids import NodeName, Sid, parse_node_name
@@ -44,6 +46,8 @@ if TYPE_CHECKING:
 # Timeout and poll interval while waiting for the local replica to catch up.
 CATCH_UP_S = 3.0
 CATCH_UP_POLL_S = 0.1
+# The manager reacts to an expired lease within a second, so this delay means that it is not working.
+STALL_S = 30.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -203,9 +207,22 @@ def failover_problem(view: View, sid: Sid) -> str:
     return f"{sid} cannot fail over: {summary(found.to_recover)}"
 
 
+def ignored_failures(view: View) -> list[NodeName]:
+    """Return the nodes whose lease expired long ago although the manager still lists guests as started there."""
+    if not view.is_quorate or view.status.disarm is not None:
+        return []
+    owners = {service.node for service in view.status.service_status.values() if service.state is State.started}
+    leases = {name: node.lease for name, node in view.nodes.items() if name in owners and node.lease is not None}
+    return sorted(name for name, lease in leases.items() if may_fence(replace(lease, age_s=lease.age_s - STALL_S)))
+
+
 def problems_of(snapshot: HaSnapshot) -> list[str]:
-    """Return a message for each problem in the HA configuration."""
-    found = [str(conflict) for conflict in snapshot.view.rules.conflicts]
+    """Return a message for each problem of HA or its configuration."""
+    found = [
+        f"the HA manager has not reacted to the failure of {node}: check kvorum-ha on the cluster's leader"
+        for node in ignored_failures(snapshot.view)
+    ]
+    found += map(str, snapshot.view.rules.conflicts)
     content = snapshot.reading.content
     loaded = load_configuration({path: content(path) for path in FILES})
     found += map(str, (*loaded.problems, *check(content(SETTINGS_CFG), SETTINGS_CFG)))

@@ -33,7 +33,7 @@ from kvorum.config.calendar import parse_schedule
 from kvorum.config.problems import Problem
 from kvorum.config.sections import SectionConfig
 from kvorum.config.user_cfg import USER_CFG
-from kvorum.errors import NotFound
+from kvorum.errors import ConfigError, NotFound
 from kvorum.firewall.scope import CLUSTER, Scope
 
 from . import backup_rules, cluster_rules
@@ -211,9 +211,13 @@ class HaCheck(Check):
 
     async def _evaluate(self, previous: Sequence[Finding]) -> Result:
         store = self._context.store
+        try:
+            status = parse_manager_status((await load(store, MANAGER_STATUS))[0])
+        except ConfigError as error:
+            return Result([cluster_rules.of_unreadable_status(error)])
         if not (await load(store, RESOURCES_CFG))[0].strip():
             self._vmids = set()
-            return Result([*cluster_rules.of_manager(parse_manager_status((await load(store, MANAGER_STATUS))[0]))])
+            return Result([*cluster_rules.of_manager(status)])
         snapshot = await self._reader.paint(self._context.require_identity(), needs_majority=False)
         self._vmids = {int(sid.partition(":")[2]) for sid in snapshot.view.resources or ()}
         findings, figures = await asyncio.to_thread(_assess_ha, snapshot)

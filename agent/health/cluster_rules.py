@@ -9,9 +9,10 @@ from agent.ha.admission import format_loss
 from ha.config.resources import Request
 from ha.failover_capacity import CapacityReport
 from ha.placement.choice import summary
-from ha.status import ManagerStatus, State
+from ha.status import MANAGER_STATUS, ManagerStatus, State
 from ha.view import View
 from kvorum.config.problems import Problem
+from kvorum.errors import ConfigError
 from kvorum.firewall.scope import Scope
 from kvorum.ids import Sid
 
@@ -89,6 +90,11 @@ def of_manager(status: ManagerStatus) -> Iterator[Finding]:
             cause = sentence(f"{label} has lost its node {service.node}{why}")
             remedy = "HA starts it elsewhere; if this lasts, see its HA explanation."
             yield Finding("ha-recovering", vmid, Severity.error, f"guests/{vmid}", cause, remedy, notify=Notify.never)
+
+
+def of_unreadable_status(error: ConfigError) -> Finding:
+    cause = sentence(f"HA cannot act: {error.message}")
+    return Finding("config-error", MANAGER_STATUS, Severity.error, CLUSTER, cause, sentence(error.remedy))
 
 
 def of_config_file(path: str, problems: Iterable[Problem]) -> Finding | None:

@@ -56,8 +56,9 @@ def test_only_well_formed_messages_of_a_new_type_count_as_unknown():
 
 def test_a_newer_ha_status_is_refused_instead_of_rewritten():
     assert status.parse_manager_status(b'{"format": 1, "master_node": "n1"}').master_node == "n1"
-    with pytest.raises(ConfigError, match=r"format 2.*upgrade this node"):
+    with pytest.raises(ConfigError, match="format 2") as refused:
         status.parse_manager_status(b'{"format": 2, "master_node": "n1"}')
+    assert refused.value.remedy == "upgrade this node"
 
 
 def test_a_new_ha_state_needs_a_new_format_version():

@@ -12,7 +12,7 @@ from agent.doctor import config_files
 from agent.events.detector import ClusterEvent, Kind
 from agent.guests.inventory import GuestKind, Inventory
 from agent.health import backup_rules
-from agent.health.cluster_checks import BackupCheck, ConfigCheck
+from agent.health.cluster_checks import BackupCheck, ConfigCheck, HaCheck
 from agent.health.node_checks import GuestCheck
 from agent.hypervisors.driver import STOPPED, ObservedState, RunState
 from agent.hypervisors.kvm.driver import GuestEvent, LifecycleChange
@@ -55,6 +55,13 @@ async def test_config_files_are_validated_once_for_each_version(store, monkeypat
     assert await changed(store, check, "nodes/n1/lrm_status", "{}") == ["config-error/100"]
     assert [path for _, path in validated] == [VM]
     assert await changed(store, check, "nodes/n1", None) == []
+
+
+async def test_a_damaged_ha_status_is_reported_until_it_is_repaired(store):
+    check = HaCheck(store.host)
+    assert await changed(store, check, "ha/manager_status", "junk") == ["config-error/ha/manager_status"]
+    assert "kvorum store log ha/manager_status" in (await check.run([])).findings[0].remedy
+    assert await changed(store, check, "ha/manager_status", None) == []
 
 
 async def test_a_bulk_change_does_not_cost_a_store_call_for_each_guest(store, monkeypatch):

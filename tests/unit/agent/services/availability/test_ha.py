@@ -292,6 +292,24 @@ async def test_invalid_resource_is_rejected_without_writing(
 # Status
 
 
+@pytest.mark.parametrize(
+    ("node", "age_s", "state", "is_reported"),
+    [
+        ("n1", 60.0, State.started, True),
+        ("n1", 25.0, State.started, False),
+        ("n1", 60.0, State.fence, False),
+        ("n1", 60.0, State.freeze, False),
+        ("n3", 60.0, State.started, False),
+    ],
+)
+async def test_status_reports_a_manager_that_ignores_a_failure(service, store, node, age_s, state, is_reported) -> None:
+    for sid in SIDS:
+        edit(store, sid, state=state)
+    store.ages[node] = age_s
+    problems = (await service.GetHaStatus(pb.GetHaStatusRequest(), None)).problems
+    assert any(f"has not reacted to the failure of {node}" in one for one in problems) == is_reported
+
+
 async def test_status_reports_nodes_remedies_and_problems(service: HaService, store: Store) -> None:
     edit(store, "vm:100", state=State.error, cause="no", retry_at=int(time.time()) + 100, remedies=(Remedy.disable,))
     store.ages["n3"] = 12.0
