@@ -55,6 +55,21 @@ def test_failover_and_maintenance_are_predicted_and_shown_live(ui, client, lab):
     client.tasks.wait(client.guests.stop(120))
 
 
+def test_an_ignored_resource_is_not_shown_as_queued(ui, api, client):
+    create_vm(client, 122, name="alone")
+    api.cluster.ha.resources.post(sid="vm:122", state="ignored")
+    try:
+        ui.go("datacenter/ha")
+        expect(ui.row("122 alone").locator("td").nth(1)).to_have_text("Ignored")
+        ui.row_action("122 alone", "Explain")
+        expect(ui.dialog.get_by_text("Ignored", exact=True)).to_be_visible()
+        (row,) = (one for one in api.cluster.ha.status.current.get() if one.get("sid") == "vm:122")
+        assert (row["state"], row["status"]) == ("ignored", "vm:122 (n1, ignored)")
+    finally:
+        client.ha.remove("vm:122")
+        client.tasks.wait(client.guests.delete(122))
+
+
 @pytest.mark.soak
 def test_a_node_that_is_confirmed_off_loses_its_guest(new_ui, client, lab):
     lab.node("n1").run(["chpasswd"], stdin="root:confirm off password\n")

@@ -146,16 +146,17 @@ async def current(call: Call) -> Value:
         rows.append({"id": f"lrm:{name}", "type": "lrm", "node": name, "status": f"{name} ({state})"})
     for one in status.resources:
         place = name_of(one.node)
+        state = one.state or ("ignored" if one.request_state == pb.HA_REQUEST_STATE_IGNORED else "queued")
         rows.append(
             {
                 "id": f"service:{one.sid}",
                 "type": "service",
                 "sid": one.sid,
                 "node": place,
-                "state": one.state or "queued",
+                "state": state,
                 "crm_state": one.state,
                 "request_state": _REQUEST_NAMES.get(one.request_state, "started"),
-                "status": f"{one.sid} ({place}, {one.state or 'queued'})",
+                "status": f"{one.sid} ({place}, {state})",
             }
         )
     return rows

@@ -14,6 +14,10 @@ const unmanagedGuests = () =>
     .map((guest) => ({ value: haId(guest), label: guestLabel(guest) }));
 const lines = (texts: string[] = []) => texts.map(capitalize).join("\n");
 
+/** The manager has no state for a resource that is new, or that it must ignore. */
+const shownState = (resource?: HaStatus["resources"][number]) =>
+  resource?.state || (resource?.request_state === "HA_REQUEST_STATE_IGNORED" ? "ignored" : "queued");
+
 const FIELDS: Field[] = [
   { name: "sid", label: t`Guest`, required: true, options: unmanagedGuests },
   {
@@ -72,7 +76,7 @@ async function explain(sid: string) {
     t`HA resource ${sid}`,
     <Facts
       items={{
-        [t`State`]: <Status value={resource?.state || "queued"} />,
+        [t`State`]: <Status value={shownState(resource)} />,
         [t`Cause`]: resource?.cause,
         [t`What you can do`]: lines(resource?.remedies),
         [t`Placement`]: lines(placement),
@@ -95,7 +99,7 @@ function relocate(sid: string, current = "") {
 
 function Resources({ status }: { status?: HaStatus }) {
   const live = new Map(status?.resources.map((resource) => [resource.sid, resource]));
-  const state = ({ sid }: { sid: string }) => live.get(sid)?.state || "queued";
+  const state = ({ sid }: { sid: string }) => shownState(live.get(sid));
   return (
     <CrudTable<Row<"/cluster/ha/resources">>
       title={t`Resources`}
