@@ -7,6 +7,8 @@ about to wake the daemon.
 import os
 import subprocess
 
-subprocess._USE_VFORK = False  # documented for such cases
+# Both are documented for such cases. Python 3.13 prefers posix_spawn(3), which waits like vfork.
+subprocess._USE_VFORK = False
+subprocess._USE_POSIX_SPAWN = False
 # Otherwise gRPC manages its threads on each fork and logs when that fails.
 os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
