@@ -30,7 +30,7 @@ test: $(STAMP)/dev ## run the unit, property, simulation, lab and browser tests;
 ifdef ARGS
 	$(DECLARED) $(BIN)/python -m pytest $(ARGS)
 else
-	@failed=0; \
+	@trap 'exit 130' INT; failed=0; \
 	$(DECLARED) $(BIN)/python -m pytest --leaves-nothing --numprocesses 2 --dist worksteal $(LABS:%=--ignore=%) --ignore=tests/web || failed=1; \
 	$(DECLARED) $(BIN)/python -m pytest --leaves-nothing --numprocesses 3 --dist loadfile $(LABS) || failed=1; \
 	$(DECLARED) $(BIN)/python -m pytest --leaves-nothing tests/web || failed=1; \

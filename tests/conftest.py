@@ -18,6 +18,7 @@ from lab.cluster import Lab
 MAX_WAIT_S = 10.0
 # SIGABRT, SIGBUS and SIGSEGV. Tests kill daemons only with other signals.
 CRASH = re.compile(r".* kvorum-\w+: exited with status -(?:6|7|11) .*")
+LOG_LINES = 25
 
 before = pytest.StashKey[Traces]()
 
@@ -67,6 +68,18 @@ def report_lab_crashes():
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Lab, "down", checked_down)
         yield
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item):
+    """Add the end of each daemon's log to a failed test that has a lab fixture, because teardown deletes the logs."""
+    report = yield
+    if report.failed:
+        for directory in {value.layout.directory for value in item.funcargs.values() if isinstance(value, Lab)}:
+            for log in sorted(directory.glob("n*/disk/var/log/kvorum/kvorum-*.log")):
+                lines = log.read_text(errors="replace").splitlines()[-LOG_LINES:]
+                report.sections.append((f"{log.relative_to(directory).parts[0]} {log.stem}", "\n".join(lines)))
+    return report
 
 
 def pytest_sessionstart(session: pytest.Session) -> None:
