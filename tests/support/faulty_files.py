@@ -59,12 +59,22 @@ class FaultyFile:
 class FaultyFiles:
     def __init__(self, path: Path) -> None:
         self._inner = LocalFiles(path)
+        self._opened: list[LocalFile] = []
         self.done: list[tuple[str, str]] = []
         self.before: Before = lambda _operation, _name: None
 
     def _note(self, operation: str, name: str) -> None:
         self.before(operation, name)
         self.done.append((operation, name))
+
+    def _wrap(self, file: LocalFile, name: str) -> FaultyFile:
+        self._opened.append(file)
+        return FaultyFile(file, name, self._note)
+
+    def close_all(self) -> None:
+        """Close every file, as the kernel does for a killed process."""
+        for file in self._opened:
+            file.close()
 
     @property
     def path(self) -> Path:
@@ -74,11 +84,11 @@ class FaultyFiles:
         return self._inner.names()
 
     def open(self, name: str) -> FaultyFile:
-        return FaultyFile(self._inner.open(name), name, self._note)
+        return self._wrap(self._inner.open(name), name)
 
     def create(self, name: str) -> FaultyFile:
         self._note("create", name)
-        return FaultyFile(self._inner.create(name), name, self._note)
+        return self._wrap(self._inner.create(name), name)
 
     def rename(self, old: str, new: str) -> None:
         self._note("rename", old)

@@ -43,6 +43,11 @@ def contents(log: Log) -> list[Entry]:
     return list(log[:])
 
 
+def last_command(directory: Path, segment_bytes: int = SMALL) -> bytes:
+    with contextlib.closing(opened(directory, segment_bytes=segment_bytes)) as log:
+        return log[-1][0]
+
+
 def segment_files(directory: Path) -> list[Path]:
     return sorted(directory.glob("log-*"))
 
@@ -83,7 +88,7 @@ def test_log_torn_at_any_byte_keeps_writable_prefix(tmp_path: Path) -> None:
         torn.add(b"\x00new", torn.last_index + 1, 4)
         torn.sync()
         torn.abandon()
-        assert opened(directory)[-1][0] == b"\x00new"
+        assert last_command(directory) == b"\x00new"
         shutil.rmtree(directory)
 
 
@@ -319,7 +324,7 @@ def test_a_crash_anywhere_in_compaction_keeps_the_tail(tmp_path: Path) -> None:
             pass
         else:
             break
-        files.before = lambda _operation, _name: None
+        files.close_all()
         again = opened(directory, segment_bytes=400)
         reached = state(again)
         if reached != seen[-1]:
@@ -328,10 +333,11 @@ def test_a_crash_anywhere_in_compaction_keeps_the_tail(tmp_path: Path) -> None:
             for step in life(log)[: len(seen)]:
                 step()
             assert reached == state(log), f"killed at operation {moments}"
+            log.abandon()
         again.add(b"\x00new", again.last_index + 1, 9)
         again.sync()
         again.abandon()
-        assert opened(directory, segment_bytes=400)[-1][0] == b"\x00new"
+        assert last_command(directory, 400) == b"\x00new"
         moments += 1
     assert moments > 120 and torn > 40
 
