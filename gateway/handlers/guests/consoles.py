@@ -274,7 +274,7 @@ OPERATIONS: tuple[Operation, ...] = (
             "authid": text("User or API token that opened the console", max_length=64),
             "vncticket": text(max_length=512),
             "path": text("ACL path of the guest or node, such as /vms/100", max_length=64),
-            "privs": text(optional=True, max_length=64),
+            "privs": text("Not checked: only the ticket, user and path are", optional=True, max_length=64),
             "port": integer(optional=True, minimum=0, maximum=65535),
         },
         is_public=True,
