@@ -9,7 +9,7 @@ import rich_click as click
 from kvorum.cli import live_names
 from kvorum.cli._printing import print_result
 from kvorum.cli.availability.ha_maintenance import outcome_row
-from kvorum.cli.availability.ha_status import format_reserve, format_seconds
+from kvorum.cli.availability.ha_status import format_reserve, format_seconds, format_state
 from kvorum.cli.output import output_option, print_table, short
 from kvorum.cli.session import Session
 from kvorum.errors import InvalidInput, Refused
@@ -88,7 +88,7 @@ def countdown(answer: "pb.ExplainHaResourceResponse") -> str:
 def _state_line(resource: "pb.HaResource") -> str:
     where = f" on {short(resource.node)}" if resource.node else ""
     target = f", moving to {short(resource.target)}" if resource.target else ""
-    return f"{resource.sid} is {resource.state or 'new'}{where}{target}: {resource.cause or 'no details'}"
+    return f"{resource.sid} is {format_state(resource)}{where}{target}: {resource.cause or 'no details'}"
 
 
 @click.command()

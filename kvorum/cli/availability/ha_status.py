@@ -64,7 +64,7 @@ def lines_of(state: "pb.GetHaStatusResponse") -> dict[str, str]:
     for resource in state.resources:
         where = " -> ".join(short(name) for name in (resource.node, resource.target) if name)
         cause = "start is hung in the hypervisor" if resource.start_hangs_seconds else resource.cause
-        found[resource.sid] = f"{resource.state or 'new'} on {where or 'no node'} ({cause})"
+        found[resource.sid] = f"{format_state(resource)} on {where or 'no node'} ({cause})"
     found |= {f"problem {number}": text for number, text in enumerate(state.problems, start=1)}
     return found
 
@@ -93,6 +93,13 @@ def print_status(state: "pb.GetHaStatusResponse") -> None:
     for resource in state.resources:
         if (resource.state in ("error", "fence") or resource.start_hangs_seconds) and resource.remedies:
             click.echo(f"{resource.sid}: {'; '.join(resource.remedies)}", err=True)
+
+
+def format_state(resource: "pb.HaResource") -> str:
+    """Return a resource's state. The manager has none for a resource that is new or ignored."""
+    from kvorum.v1 import ha_pb2 as pb
+
+    return resource.state or ("ignored" if resource.request_state == pb.HA_REQUEST_STATE_IGNORED else "new")
 
 
 def format_profile(profile: "pb.HaProfile") -> str:
@@ -166,7 +173,7 @@ def resource_row(resource: "pb.HaResource") -> dict[str, object]:
     return {
         "sid": resource.sid,
         "requested": pb.HaRequestState.Name(resource.request_state).removeprefix("HA_REQUEST_STATE_").lower(),
-        "state": resource.state,
+        "state": format_state(resource),
         "node": short(resource.node),
         "target": short(resource.target),
         "retry in": format_seconds(resource.retry_in_seconds) if resource.retry_in_seconds >= 0 else "",
