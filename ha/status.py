@@ -271,7 +271,9 @@ def _decode(content: bytes, kind: type[T], path: str) -> T:
         except msgspec.ValidationError:
             return msgspec.convert(_with_known_remedies(msgspec.json.decode(content)), type=kind)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        remedy = f"restore the last valid version that 'kvorum store log {path}' lists"
+        remedy = (
+            f"find the last valid version with 'kvorum store log {path}', and run 'kvorum store restore {path}@INDEX'"
+        )
         raise ConfigError(f"invalid HA status file {path}: {error}", path=path, remedy=remedy) from error
 
 

@@ -73,6 +73,7 @@ def node_name(text: str) -> str:
 
 async def submit_command(store: FileStore, text: str, *, max_wait_s: float = ANSWER_S) -> CommandStatus:
     """Submit a command and wait for the manager to accept it. Raises Refused with the manager's reason, or NoQuorum."""
+    await require_readable_status(store)
     # Commands are processed in name order, so the timestamp preserves submission order.
     name = f"{time.time_ns() // 1_000_000:013d}-{secrets.token_hex(3)}"
     entry = await store.write(command_path(name), f"{text}\n".encode(), absent=True, parents=True, reason=f"HA: {text}")
@@ -104,6 +105,15 @@ async def manager_status(store: GuestStore) -> ManagerStatus:
         return parse_manager_status((await store.get(MANAGER_STATUS)).content)
     except NotFound:
         return ManagerStatus()
+
+
+async def require_readable_status(store: GuestStore) -> None:
+    """Raise ConfigError if the manager status is damaged.
+
+    Call this before a write whose result is read from the status. Otherwise the call would fail, and still take effect
+    after the repair.
+    """
+    await manager_status(store)
 
 
 async def _file(store: GuestStore, name: str) -> StoredEntry:

@@ -11,7 +11,7 @@ from agent.tasks import TaskHandle
 from ha.status import State
 from kvorum.errors import Refused, Timeout
 
-from .commands import manager_status, stop_text, submit_command
+from .commands import manager_status, require_readable_status, stop_text, submit_command
 
 # Allows for a manager election, start delays and a move to another node.
 WAIT_S = 600.0
@@ -19,6 +19,7 @@ POLL_S = 0.2
 
 
 async def start_through_ha(context: OperationContext, handle: TaskHandle, file: GuestFile) -> None:
+    await require_readable_status(context.store)
     await request_state(context, handle, file, ha_resources.STARTED)
     await _wait(context, handle, file, ha_resources.STARTED, WAIT_S)
 

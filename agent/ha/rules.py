@@ -5,7 +5,7 @@ interprets the rules.
 """
 
 from collections.abc import Callable, Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from agent.store import edit as store_edit
 from agent.store.edit import FileStore
@@ -86,6 +86,21 @@ def removed(rule_id: str) -> Edit:
         if rules.text.find(rule_id) is None:
             require(rules, rule_id)
         return rules.without(rule_id)
+
+    return edit
+
+
+def purged(sid: Sid) -> Edit:
+    """Return an edit that removes a resource from all valid rules, and deletes those with an empty list as a result."""
+
+    def edit(rules: Rules) -> Rules:
+        for rule in rules.of(sid):
+            rest = replace(rule, resources=rule.resources - {sid})
+            if isinstance(rest, StartOrder):
+                rest = replace(rest, after=rest.after - {sid})
+            is_empty = not rest.resources or (isinstance(rest, StartOrder) and not rest.after)
+            rules = rules.without(rule.id) if is_empty else rules.with_rule(rest)
+        return rules
 
     return edit
 

@@ -79,8 +79,9 @@ class HaApi:
     def set_state(self, sid: str, state: pb.HaRequestState.ValueType) -> pb.HaResource:
         return self.update(sid, state=state)
 
-    def remove(self, sid: str) -> None:
-        self._call(self._stub.RemoveHaResource, pb.RemoveHaResourceRequest(sid=sid))
+    def remove(self, sid: str, *, purge: bool = False) -> None:
+        """Remove a guest from HA, and with `purge` also from the HA rules."""
+        self._call(self._stub.RemoveHaResource, pb.RemoveHaResourceRequest(sid=sid, purge=purge))
 
     def status(self, *, with_reserve: bool = False) -> pb.GetHaStatusResponse:
         """Return the HA status. `with_reserve` adds a failover capacity check, which takes a second in a large cluster."""

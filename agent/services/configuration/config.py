@@ -137,6 +137,8 @@ class ConfigService(config_pb2_grpc.ConfigServiceServicer):
                 return rule_step(rules.added(ha_messages.rule_of(request.rule)))
             case "replace_ha_rule":
                 return rule_step(rules.replaced(ha_messages.rule_of(request.rule)))
+            case "remove_ha_resource" if request.purge:
+                raise InvalidInput("rules cannot be purged in a batch", field="purge", remedy="list the rule changes")
             case "remove_ha_resource":
                 return resource_step(ha_resources.removed(request.sid))
             case "remove_ha_rule":

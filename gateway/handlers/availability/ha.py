@@ -70,7 +70,7 @@ async def change_resource(call: Call) -> Value:
 
 
 async def remove_resource(call: Call) -> Value:
-    await call.agent.ask(pb.RemoveHaResourceRequest(sid=await _sid(call)))
+    await call.agent.ask(pb.RemoveHaResourceRequest(sid=await _sid(call), purge=call.flag("purge")))
     return None
 
 
@@ -139,8 +139,10 @@ async def current(call: Call) -> Value:
         rows.append({"id": "master", "type": "master", "node": manager, "status": f"{manager} (active)"})
     for node in status.nodes:
         name = name_of(node.name)
+        # A stopped manager does not update the state.
+        is_expired = node.lease_age_seconds > 0 and node.fence_in_seconds == 0
         # Monitors look for Proxmox VE's wording. A dead node's mode is the last that it reported.
-        is_silent = node.state in ("unknown", "fence")
+        is_silent = is_expired or node.state in ("unknown", "fence")
         last_seen = time.ctime(time.time() - node.lease_age_seconds)
         state = f"old timestamp - dead?, {last_seen}" if is_silent else node.mode or node.state
         rows.append({"id": f"lrm:{name}", "type": "lrm", "node": name, "status": f"{name} ({state})"})
@@ -376,7 +378,7 @@ OPERATIONS = (
     _row("PUT", "/resources/{sid}", change_resource, "Update an HA resource", "UpdateHaResource", result=NULL,
          parameters={"sid": SID, "state": _STATE, **_OPTIONS, "delete": words(optional=True), "digest": DIGEST}),
     _row("DELETE", "/resources/{sid}", remove_resource, "Remove a guest from HA without stopping it", "RemoveHaResource",
-         result=NULL, parameters={"sid": SID, "purge": flag(optional=True)}),
+         result=NULL, parameters={"sid": SID, "purge": flag("Also remove it from the HA rules; default: 0", optional=True)}),
     _row("POST", "/resources/{sid}/migrate", migrate, "Live-migrate an HA guest", "MigrateHaResource", result=_MOVED,
          parameters={"sid": SID, "node": text("Name of the destination node")}),
     _row("POST", "/resources/{sid}/relocate", relocate, "Stop an HA guest and start it on another node", "RelocateHaResource",

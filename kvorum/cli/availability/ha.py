@@ -147,17 +147,18 @@ def set_resource(
 
 @ha.command()
 @click.argument("sid", shell_complete=live_names.resources)
+@click.option("--purge", is_flag=True, help="Also remove it from the HA rules, and delete rules that become empty.")
 @dry_run_option
 @click.pass_obj
-def remove(session: Session, sid: str) -> None:
+def remove(session: Session, sid: str, purge: bool = False) -> None:
     """Remove a guest from HA without starting or stopping it.
 
     \b
     Example:
       kvorum ha remove vm:100
     """
-    session.client.ha.remove(sid)
-    click.echo(f"removed {sid} from HA")
+    session.client.ha.remove(sid, purge=purge)
+    click.echo(f"removed {sid} from HA{' and its rules' if purge else ''}")
 
 
 for command in (

@@ -463,6 +463,19 @@ async def test_a_dead_node_is_not_shown_as_active(agent):
     assert "lrm online (active)" in shown and "lrm unknown (old timestamp - dead?, " in shown
 
 
+@pytest.mark.parametrize(("age_s", "fence_in_s", "is_dead"), [(60, 0, True), (60, -1, False), (10, 8, False)])
+async def test_an_expired_lease_shows_a_dead_node_without_the_manager(agent, age_s, fence_in_s, is_dead):
+    node = ha_pb2.HaNode(name="nodes/n2", state="online", lease_age_seconds=age_s, fence_in_seconds=fence_in_s)
+    agent.replies["GetHaStatus"] = ha_pb2.GetHaStatusResponse(nodes=[node])
+    assert ("lrm n2 (old timestamp - dead?" in (await agent.run("ha-manager status")).stdout) == is_dead
+
+
+async def test_a_resource_is_purged_on_request(agent):
+    for options in ("", "--purge 1"):
+        assert (await agent.run(f"ha-manager remove vm:100 {options}")).exit_code == 0
+    assert [one.purge for one in agent.requests("RemoveHaResource")] == [False, True]
+
+
 async def test_the_new_id_of_a_clone_need_not_exist(agent, monkeypatch):
     acted = []
     monkeypatch.setattr(engine, "run_native", acted.append)

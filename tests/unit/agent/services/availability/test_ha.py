@@ -11,8 +11,10 @@ import msgspec
 import pytest
 
 from agent.ha import commands
+from agent.ha.guest_power import start_through_ha
 from agent.ha.status import HaSnapshotReader, keeps_quorum
 from agent.services.availability.ha import HaService
+from agent.services.configuration.config import ConfigService
 from clusterfs.client import Listing
 from ha.fencing import self_tests
 from ha.keeper.incidents import Incident
@@ -33,8 +35,8 @@ from ha.status import (
 )
 from kvorum.errors import AlreadyExists, ConfigError, InvalidInput, NotFound, Refused, StaleVersion
 from kvorum.node import Identity
+from kvorum.v1 import config_pb2, replica_pb2, status_pb2, store_pb2
 from kvorum.v1 import ha_pb2 as pb
-from kvorum.v1 import replica_pb2, status_pb2, store_pb2
 
 NAMES = ("n1", "n2", "n3")
 SIDS = ("ct:101", "vm:100")
@@ -225,6 +227,60 @@ async def test_a_resource_is_added_changed_and_removed_without_losing_anything(
     assert [one.sid for one in (await service.ListHaResources(pb.ListHaResourcesRequest(), None)).resources] == [
         "vm:100", "vm:200",
     ]  # fmt: skip
+
+
+RULES = {
+    "only": "node-affinity: only\n\tresources vm:100\n\tnodes n1\n",
+    "both": "node-affinity: both\n\tresources ct:101,vm:100\n\tnodes n1,n2\n\tcolour blue\n",
+    "first": "start-order: first\n\tresources ct:101\n\tafter vm:100\n",
+    "last": "start-order: last\n\tresources ct:101\n\tafter vm:100,vm:200\n",
+    "other": "resource-affinity: other\n\tresources vm:200,vm:1000\n\taffinity negative\n",
+}
+
+
+async def test_only_purge_removes_a_resource_from_its_rules(service, store):
+    before = store.put("ha/rules.cfg", "\n".join(RULES.values()))
+    await service.RemoveHaResource(pb.RemoveHaResourceRequest(sid="ct:101"), None)
+    with pytest.raises(NotFound):
+        await service.RemoveHaResource(pb.RemoveHaResourceRequest(sid="vm:200", purge=True), None)
+    assert store.entries["ha/rules.cfg"] == before
+    await service.RemoveHaResource(pb.RemoveHaResourceRequest(sid="vm:100", purge=True), None)
+    kept = (RULES["both"].replace(",vm:100", ""), RULES["last"].replace("vm:100,", ""), RULES["other"])
+    assert store.text("ha/rules.cfg") == "\n".join(kept)
+    assert "vm: 100" not in store.text("ha/resources.cfg")
+
+
+async def test_a_batch_refuses_purge():
+    request = config_pb2.ApplyConfigRequest(changes=[{"remove_ha_resource": {"sid": "vm:100", "purge": True}}])
+    with pytest.raises(InvalidInput, match="in a batch"):
+        await object.__new__(ConfigService).ApplyConfig(request, None)
+
+
+@pytest.mark.parametrize(
+    "asked",
+    [
+        pb.AddHaResourceRequest(resource=pb.HaResource(sid="vm:200", request_state=pb.HA_REQUEST_STATE_STOPPED)),
+        pb.UpdateHaResourceRequest(resource=pb.HaResource(sid="vm:100", request_state=pb.HA_REQUEST_STATE_STOPPED)),
+        pb.StopHaResourceRequest(sid="vm:100"),
+        pb.RelocateHaResourceRequest(sid="vm:100", target_node="n2"),
+        pb.DisarmHaRequest(for_seconds=60),
+    ],
+    ids=lambda asked: asked.DESCRIPTOR.name,
+)
+async def test_a_call_that_fails_on_a_damaged_status_changes_nothing(service, store, asked):
+    store.put(MANAGER_STATUS, "{broken")
+    with pytest.raises(ConfigError, match="invalid HA status"):
+        await getattr(service, asked.DESCRIPTOR.name.removesuffix("Request"))(asked, None)
+    assert store.reasons == []
+
+
+async def test_with_a_damaged_status_a_guest_cannot_start_but_can_leave_ha(service, store):
+    store.put("ha/resources.cfg", "vm: 100\n\tstate stopped\n")
+    store.put(MANAGER_STATUS, "{broken")
+    with pytest.raises(ConfigError, match="invalid HA status"):
+        await start_through_ha(SimpleNamespace(store=store), SimpleNamespace(log=print), SimpleNamespace(sid="vm:100"))
+    await service.RemoveHaResource(pb.RemoveHaResourceRequest(sid="vm:100"), None)
+    assert store.reasons == ["HA: remove vm:100"]
 
 
 def sized(store: Store, mib: int) -> None:

@@ -524,3 +524,20 @@ def test_completion_lists_names_and_ignores_outages() -> None:
     assert live_names.resources(context, parameter, "vm") == ["vm:100"]
     context.obj = SimpleNamespace(client=SimpleNamespace(ha=FakeApi(resources=Unreachable("nobody"))))
     assert live_names.resources(context, parameter, "") == []
+
+
+@pytest.mark.parametrize(
+    ("requested", "shown"), [(pb.HA_REQUEST_STATE_IGNORED, "ignored"), (pb.HA_REQUEST_STATE_STARTED, "new")]
+)
+def test_a_resource_without_a_state_is_ignored_or_new(requested, shown):
+    one = resource(request_state=requested, state="", cause="")
+    api = FakeApi(status=state_of(one), explain=pb.ExplainHaResourceResponse(resource=one))
+    assert f"vm:100 is {shown} on n1" in done(api, "explain", "vm:100").output
+    assert f"vm:100: {shown} on n1" in done(api, "watch", "-n", "5").output
+    assert done(api, "status").output.splitlines()[-1].split()[2] == shown
+
+
+def test_remove_passes_purge_on():
+    api = FakeApi(remove=None)
+    assert "and its rules" in done(api, "remove", "vm:100", "--purge").output
+    assert api.asked == [("remove", ("vm:100",), {"purge": True})]
