@@ -8,8 +8,9 @@ import rich_click as click
 
 from kvorum.cli import live_names
 from kvorum.cli._printing import print_result
+from kvorum.cli.availability._ha_state import format_state
 from kvorum.cli.availability.ha_maintenance import outcome_row
-from kvorum.cli.availability.ha_status import format_reserve, format_seconds, format_state
+from kvorum.cli.availability.ha_status import format_reserve, format_seconds
 from kvorum.cli.output import output_option, print_table, short
 from kvorum.cli.session import Session
 from kvorum.errors import InvalidInput, Refused

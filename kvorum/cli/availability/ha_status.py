@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 import rich_click as click
 
 from kvorum.cli._printing import print_result
+from kvorum.cli.availability._ha_state import format_state
 from kvorum.cli.output import output_option, print_fields, print_table, short
 from kvorum.cli.session import Session
 
@@ -93,13 +94,6 @@ def print_status(state: "pb.GetHaStatusResponse") -> None:
     for resource in state.resources:
         if (resource.state in ("error", "fence") or resource.start_hangs_seconds) and resource.remedies:
             click.echo(f"{resource.sid}: {'; '.join(resource.remedies)}", err=True)
-
-
-def format_state(resource: "pb.HaResource") -> str:
-    """Return a resource's state. The manager has none for a resource that is new or ignored."""
-    from kvorum.v1 import ha_pb2 as pb
-
-    return resource.state or ("ignored" if resource.request_state == pb.HA_REQUEST_STATE_IGNORED else "new")
 
 
 def format_profile(profile: "pb.HaProfile") -> str:
