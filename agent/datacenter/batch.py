@@ -35,12 +35,14 @@ class BatchStep:
     """One edit to a configuration file.
 
     `new_user` names a newly created user whose leftover password hash must be removed. `pool` must exist.
+    `rule_edit` changes the HA rules along with a resource.
     """
 
     path: str
     edit: Callable[[Any], Any]
     new_user: str = ""
     pool: str = ""
+    rule_edit: ha_rules.Edit | None = None
 
 
 def user_step(edit: user_edits.Edit, *, new_user: str = "") -> BatchStep:
@@ -51,8 +53,8 @@ def quota_step(pool: str, limits: Mapping[str, int], removed: Collection[str]) -
     return BatchStep(QUOTAS_CFG, lambda config: config.with_limits(pool, limits, removed), pool=pool)
 
 
-def resource_step(edit: ha_resources.Edit) -> BatchStep:
-    return BatchStep(RESOURCES_CFG, edit)
+def resource_step(edit: ha_resources.Edit, *, rule_edit: ha_rules.Edit | None = None) -> BatchStep:
+    return BatchStep(RESOURCES_CFG, edit, rule_edit=rule_edit)
 
 
 def storage_step(edit: storage_config.Edit) -> BatchStep:
@@ -80,6 +82,8 @@ def apply(steps: list[BatchStep], contents: Mapping[str, bytes], nodes: Collecti
             if step.pool:
                 user_edits.require_pool(configs[USER_CFG], step.pool)
             configs[step.path] = step.edit(configs[step.path])
+            if step.rule_edit:
+                configs[RULES_CFG] = step.rule_edit(configs[RULES_CFG])
         except KvorumError as error:
             error.details["change"] = str(number)
             raise

@@ -19,6 +19,7 @@ from typing import Protocol
 
 from agent.hypervisors.driver import ObservedState, Permit, RunState
 from agent.store import ha_resources
+from agent.store.ha_status import require_restart
 from agent.tasks import TaskHandle, UndoStep, report_problem
 from agent.tasks.outage import retrying
 from agent.tasks.queue import TASK_QUEUE_TIMEOUT_S
@@ -348,6 +349,7 @@ async def _shutdown_for_ha_restart(
         raise Refused(
             f"the requested HA state of {file.sid} is {wanted}, so HA would not start it again", remedy="start it"
         )
+    await require_restart(context.store, file.sid)
     await check_lease(context, file)
     context.rebooting.add(file.vmid)
     try:

@@ -10,8 +10,9 @@ import time
 from dataclasses import dataclass
 
 from agent.store.edit import FileStore
+from agent.store.ha_status import manager_status, require_readable_status
 from agent.store.reader import GuestStore, StoredEntry
-from ha.status import MANAGER_STATUS, Answer, AnswerState, ManagerStatus, parse_manager_status
+from ha.status import Answer, AnswerState
 from ha.view import command_path
 from kvorum.errors import InvalidInput, NotFound, Refused
 from kvorum.ids import parse_node_name, parse_sid
@@ -97,23 +98,6 @@ async def get_command_status(store: GuestStore, name: str) -> CommandStatus:
     return CommandStatus(
         name, entry.content.decode(errors="replace").strip(), WAITING, "no manager has processed the command yet"
     )
-
-
-async def manager_status(store: GuestStore) -> ManagerStatus:
-    """Read the manager status, which is empty until a manager writes it. Raises ConfigError if it is corrupt."""
-    try:
-        return parse_manager_status((await store.get(MANAGER_STATUS)).content)
-    except NotFound:
-        return ManagerStatus()
-
-
-async def require_readable_status(store: GuestStore) -> None:
-    """Raise ConfigError if the manager status is damaged.
-
-    Call this before a write whose result is read from the status. Otherwise the call would fail, and still take effect
-    after the repair.
-    """
-    await manager_status(store)
 
 
 async def _file(store: GuestStore, name: str) -> StoredEntry:

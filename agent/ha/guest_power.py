@@ -7,11 +7,12 @@ from agent.guests.context import OperationContext
 from agent.guests.inventory import GuestFile
 from agent.hypervisors.driver import RunState
 from agent.store import ha_resources
+from agent.store.ha_status import manager_status, require_readable_status
 from agent.tasks import TaskHandle
 from ha.status import State
 from kvorum.errors import Refused, Timeout
 
-from .commands import manager_status, require_readable_status, stop_text, submit_command
+from .commands import stop_text, submit_command
 
 # Allows for a manager election, start delays and a move to another node.
 WAIT_S = 600.0

@@ -91,18 +91,31 @@ def removed(rule_id: str) -> Edit:
 
 
 def purged(sid: Sid) -> Edit:
-    """Return an edit that removes a resource from all valid rules, and deletes those with an empty list as a result."""
+    """Return an edit that removes a resource from all rules. It raises Refused if one of them is invalid."""
 
     def edit(rules: Rules) -> Rules:
         for rule in rules.of(sid):
-            rest = replace(rule, resources=rule.resources - {sid})
-            if isinstance(rest, StartOrder):
-                rest = replace(rest, after=rest.after - {sid})
-            is_empty = not rest.resources or (isinstance(rest, StartOrder) and not rest.after)
-            rules = rules.without(rule.id) if is_empty else rules.with_rule(rest)
+            rest = _without_resource(rule, sid)
+            rules = rules.with_rule(rest) if rest else rules.without(rule.id)
+        for section in rules.text:
+            if sid in (*section.get_list("resources"), *section.get_list("after")):
+                raise Refused(
+                    f"cannot remove {sid} from the invalid rule {section.id}",
+                    remedy="correct the errors that 'kvorum config check' shows, or remove the rule",
+                )
         return rules
 
     return edit
+
+
+def _without_resource(rule: Rule, sid: Sid) -> Rule | None:
+    """Return the rest of a rule, or None if it has too few resources to have an effect."""
+    rest = replace(rule, resources=rule.resources - {sid})
+    if isinstance(rest, StartOrder):
+        after = rest.after - {sid}
+        return replace(rest, after=after) if rest.resources and after else None
+    needed = 1 if isinstance(rest, NodeAffinity) else 2
+    return rest if len(rest.resources) >= needed else None
 
 
 def _with(rules: Rules, rule: Rule) -> Rules:

@@ -8,7 +8,7 @@ from contextlib import suppress
 from agent.ceph.lookup import managed
 from agent.context import AgentContext
 from agent.guests.context import OperationContext
-from agent.ha.commands import manager_status
+from agent.store.ha_status import manager_status
 from kvorum.errors import KvorumError, Refused, Unreachable
 
 from .check import Check, Result

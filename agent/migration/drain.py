@@ -10,6 +10,7 @@ import msgspec
 from agent.guests.inventory import GuestFile
 from agent.ha import commands
 from agent.ha.status import HaSnapshot
+from agent.store.ha_status import manager_status
 from agent.tasks import TaskHandle, TaskRunner, TaskState
 from agent.tasks.record import UndoStep
 from ha import what_if
@@ -162,7 +163,7 @@ class Drain:
         handle.log(f"guest {step.file.vmid}: waiting for HA")
         command = ""
         while True:
-            status = await commands.manager_status(store)
+            status = await manager_status(store)
             service, answer = status.service_status.get(sid), status.answers.get(command)
             if service is None:
                 return "it was removed from HA during the drain"

@@ -11,6 +11,7 @@ from agent.guests.volume_activation import deactivate_guest
 from agent.replication.migration import moving
 from agent.replication.selection import replicated_volumes
 from agent.store import edit
+from agent.store.ha_status import require_restart
 from agent.tasks import TaskHandle, TaskRunner, rolling_back
 from agent.tasks.queue import TASK_QUEUE_TIMEOUT_S
 from ha.config.options import DATACENTER_CFG
@@ -36,7 +37,10 @@ async def load_settings(context: OperationContext) -> MigrationSettings:
 
 async def plan_for(context: OperationContext, file: GuestFile, spec: MigrationSpec) -> MigrationPlan:
     state, replicated = (await context.observe(file)).state, await replicated_volumes(context, file, spec.target)
-    return plan_migration(file, state, spec, await context.storages(), replicated)
+    plan = plan_migration(file, state, spec, await context.storages(), replicated)
+    if plan.mode is MigrationMode.restart and await context.is_ha_managed(file):
+        await require_restart(context.store, file.sid)
+    return plan
 
 
 async def check_migration(source: SourceContext, file: GuestFile, spec: MigrationSpec) -> MigrationPlan:

@@ -19,6 +19,7 @@ from agent.ha.status import HaSnapshot, HaSnapshotReader, failover_problem
 from agent.host.commands import run
 from agent.hypervisors.driver import ObservedState
 from agent.store import ha_resources
+from agent.store.ha_status import manager_status
 from agent.system import apt, reboot, systemd
 from agent.tasks import TaskState
 from ha.failover_capacity import check_capacity
@@ -159,7 +160,7 @@ class LocalNode:
         try:
             answer = await commands.submit_command(store, commands.maintenance_text(self._name, is_enabled=enabled))
         except Refused:
-            if enabled or (await commands.manager_status(store)).is_drained(self._name):
+            if enabled or (await manager_status(store)).is_drained(self._name):
                 raise
             return
         if answer.state == commands.WAITING:

@@ -352,6 +352,52 @@ def test_disarm_releases_leases_and_keeps_guests_running(lab: Lab, watch: Double
     assert pid(lab, VM) == number
 
 
+def test_a_dry_run_of_a_purge_names_both_files_and_changes_neither(lab):
+    node = owner(lab, VM)
+    kvorum_ha(node, "rule", "add", "node-affinity", "purged", "--resources", VM, "--nodes", node.name)
+    assert "dry run passed" in kvorum_ha(node, "remove", VM, "--purge", "--dry-run")
+    with client_of(node) as client:
+        paths = client.config.apply([{"remove_ha_resource": {"sid": VM, "purge": True}}], dry_run=True).paths
+    assert sorted(paths) == ["ha/resources.cfg", "ha/rules.cfg"]
+    assert resource(lab, VM).sid == VM
+    kvorum_ha(node, "rule", "remove", "purged")
+
+
+@contextmanager
+def disarmed(node):
+    kvorum_ha(node, "disarm", "--for", "5m")
+    try:
+        with client_of(node) as client:
+            until(lambda: client.ha.status().disarm.state == "disarmed", "HA disarmed")
+        yield "HA is disarmed"
+    finally:
+        kvorum_ha(node, "arm")
+
+
+@contextmanager
+def damaged_status(node):
+    with client_of(node) as client:
+        valid = client.store.get("ha/manager_status").content
+        client.store.write("ha/manager_status", b"{broken")
+        try:
+            yield "invalid HA status"
+        finally:
+            client.store.write("ha/manager_status", valid)
+
+
+@pytest.mark.parametrize("obstacle", [damaged_status, disarmed])
+def test_a_guest_is_not_stopped_for_a_restart_that_ha_cannot_do(lab, obstacle):
+    node = owner(lab, CONTAINER)
+    target = next(one.name for one in lab.nodes if one.name != node.name)
+    before = [pid(lab, sid) for sid in SIDS]
+    with obstacle(node) as cause:
+        for words in (f"ct migrate 101 {target} --restart", "ct reboot 101", "vm reboot 100"):
+            result = node.run(["kvorum", *words.split()], is_checked=False)
+            assert result.returncode != 0, result
+            assert cause in result.stdout + result.stderr
+    assert [pid(lab, sid) for sid in SIDS] == before
+
+
 def test_forced_leave_stops_guest_before_failover(lab: Lab, watch: DoubleRunDetector) -> None:
     # Must run last: it leaves only two nodes.
     victim = owner(lab, VM)

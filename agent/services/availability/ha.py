@@ -27,6 +27,7 @@ from agent.services.availability.hung_starts import HungStarts, hang_cause, hang
 from agent.services.registry import Registry
 from agent.store import ha_resources
 from agent.store.ha_resources import HaResources
+from agent.store.ha_status import require_readable_status
 from ha import what_if
 from ha.config.resources import sid_of
 from ha.slot.gossip import alive_members
@@ -90,7 +91,7 @@ class HaService(ha_pb2_grpc.HaServiceServicer):
     async def AddHaResource(self, request: pb.AddHaResourceRequest, context: Any) -> pb.AddHaResourceResponse:
         edit, warnings = await self.admitted(request)
         sid = request.resource.sid
-        await commands.require_readable_status(self._store)
+        await require_readable_status(self._store)
         await ha_resources.change(self._store, edit, reason=f"HA: add {sid}")
         return pb.AddHaResourceResponse(resource=await self._resource(sid), warnings=warnings)
 
@@ -122,16 +123,19 @@ class HaService(ha_pb2_grpc.HaServiceServicer):
     async def UpdateHaResource(self, request: pb.UpdateHaResourceRequest, context: Any) -> pb.UpdateHaResourceResponse:
         sid, edit = request.resource.sid, messages.resource_edit(request.resource)
         edit = await self.checking_group(request.resource, edit)
-        await commands.require_readable_status(self._store)
+        await require_readable_status(self._store)
         await ha_resources.change(self._store, edit, reason=f"HA: update {sid}")
         return pb.UpdateHaResourceResponse(resource=await self._resource(sid))
 
     async def RemoveHaResource(self, request: pb.RemoveHaResourceRequest, context: Any) -> pb.RemoveHaResourceResponse:
         reason = f"HA: remove {request.sid}"
+        purge = partial(rules.change, self._store, rules.purged(Sid(request.sid)), reason=reason)
+        if request.purge:
+            await purge(await self.node_names(), is_dry_run=True)
         await ha_resources.change(self._store, ha_resources.removed(request.sid), reason=reason)
         # The rules go last, so that HA never places the guest without them.
         if request.purge:
-            await rules.change(self._store, rules.purged(Sid(request.sid)), await self.node_names(), reason=reason)
+            await purge(await self.node_names())
         return pb.RemoveHaResourceResponse()
 
     async def GetHaStatus(self, request: pb.GetHaStatusRequest, context: Any) -> pb.GetHaStatusResponse:

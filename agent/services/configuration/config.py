@@ -137,10 +137,9 @@ class ConfigService(config_pb2_grpc.ConfigServiceServicer):
                 return rule_step(rules.added(ha_messages.rule_of(request.rule)))
             case "replace_ha_rule":
                 return rule_step(rules.replaced(ha_messages.rule_of(request.rule)))
-            case "remove_ha_resource" if request.purge:
-                raise InvalidInput("rules cannot be purged in a batch", field="purge", remedy="list the rule changes")
             case "remove_ha_resource":
-                return resource_step(ha_resources.removed(request.sid))
+                purge = rules.purged(request.sid) if request.purge else None
+                return resource_step(ha_resources.removed(request.sid), rule_edit=purge)
             case "remove_ha_rule":
                 return rule_step(rules.removed(request.id))
             case "update_pool_quota":

@@ -147,7 +147,9 @@ def set_resource(
 
 @ha.command()
 @click.argument("sid", shell_complete=live_names.resources)
-@click.option("--purge", is_flag=True, help="Also remove it from the HA rules, and delete rules that become empty.")
+@click.option(
+    "--purge", is_flag=True, help="Also remove it from the HA rules, and delete those with too few guests left."
+)
 @dry_run_option
 @click.pass_obj
 def remove(session: Session, sid: str, purge: bool = False) -> None:
