@@ -1,8 +1,15 @@
 """Reading of the HA manager's status, and checks for operations that depend on the manager."""
 
+import asyncio
+import time
+
 from agent.store.reader import GuestStore
-from ha.status import MANAGER_STATUS, ManagerStatus, parse_manager_status
-from kvorum.errors import NotFound, Refused
+from ha.status import MANAGER_STATUS, ManagerStatus, State, lrm_status_path, parse_lrm_status, parse_manager_status
+from kvorum.errors import ConfigError, NotFound, Refused
+
+# HA adopts a resource in about a second. With the wait for a command's answer, this fits in the client's timeout.
+ADOPTION_S = 4.0
+POLL_S = 0.1
 
 
 async def manager_status(store: GuestStore) -> ManagerStatus:
@@ -26,3 +33,33 @@ async def require_restart(store: GuestStore, sid: str) -> None:
     """Raise Refused if HA is disarmed, or ConfigError if its status is damaged: it would leave a stopped guest off."""
     if (await manager_status(store)).is_disarmed:
         raise Refused(f"HA is disarmed and would not start {sid} again", remedy="run 'kvorum ha arm' first")
+
+
+async def wait_for_adoption(store: GuestStore, sid: str, target: str = "") -> None:
+    """Wait briefly until the manager knows a resource that was just added, and could move it to `target`, if given.
+
+    A timeout is no error: the operation that follows reports what is missing. Raises ConfigError as `manager_status` does.
+    """
+    deadline = time.monotonic() + ADOPTION_S
+    while await _is_adopting(store, sid, target) and time.monotonic() < deadline:  # noqa: ASYNC110 - other nodes act
+        await asyncio.sleep(POLL_S)
+
+
+async def _is_adopting(store: GuestStore, sid: str, target: str) -> bool:
+    status = await manager_status(store)
+    service = status.service_status.get(sid)
+    if status.disarm is not None:
+        return False
+    if service is None:
+        return True
+    if target not in status.node_status:
+        return False
+    return service.state in (State.request_start, State.request_stop) or not await _guards(store, target, sid)
+
+
+async def _guards(store: GuestStore, node: str, sid: str) -> bool:
+    path = lrm_status_path(node)
+    try:
+        return sid in parse_lrm_status((await store.get(path)).content, path).tracked
+    except (NotFound, ConfigError):
+        return False

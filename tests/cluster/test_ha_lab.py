@@ -352,6 +352,23 @@ def test_disarm_releases_leases_and_keeps_guests_running(lab: Lab, watch: Double
     assert pid(lab, VM) == number
 
 
+@pytest.mark.parametrize("by_ha", [True, False])
+def test_a_guest_can_be_moved_right_after_it_was_added(lab, by_ha):
+    node = owner(lab, VM)
+    target = next(one.name for one in lab.nodes if one.name != node.name)
+    boot, count = newest_beat(lab)
+    with client_of(node) as client:
+        client.ha.remove(VM)
+        until(lambda: VM.encode() not in client.store.get(f"nodes/{target}/lrm_status").content, "its release")
+        client.ha.add(VM)
+        if by_ha:
+            client.ha.migrate(VM, target)
+        else:
+            client.tasks.wait(client.guests.migrate(100, target))
+    until(lambda: owner(lab, VM).name == target and is_started(lab, VM), "the migration")
+    goes_on(lab, boot, count + 4)
+
+
 def test_a_dry_run_of_a_purge_names_both_files_and_changes_neither(lab):
     node = owner(lab, VM)
     kvorum_ha(node, "rule", "add", "node-affinity", "purged", "--resources", VM, "--nodes", node.name)

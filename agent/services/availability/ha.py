@@ -27,7 +27,7 @@ from agent.services.availability.hung_starts import HungStarts, hang_cause, hang
 from agent.services.registry import Registry
 from agent.store import ha_resources
 from agent.store.ha_resources import HaResources
-from agent.store.ha_status import require_readable_status
+from agent.store.ha_status import require_readable_status, wait_for_adoption
 from ha import what_if
 from ha.config.resources import sid_of
 from ha.slot.gossip import alive_members
@@ -166,13 +166,13 @@ class HaService(ha_pb2_grpc.HaServiceServicer):
         self, request: pb.MigrateHaResourceRequest, context: Any
     ) -> pb.MigrateHaResourceResponse:
         text = commands.move_text("migrate", request.sid, request.target_node)
-        return pb.MigrateHaResourceResponse(command=await self._give(text, about=request.sid))
+        return pb.MigrateHaResourceResponse(command=await self._give(text, about=request.sid, to=request.target_node))
 
     async def RelocateHaResource(
         self, request: pb.RelocateHaResourceRequest, context: Any
     ) -> pb.RelocateHaResourceResponse:
         text = commands.move_text("relocate", request.sid, request.target_node)
-        return pb.RelocateHaResourceResponse(command=await self._give(text, about=request.sid))
+        return pb.RelocateHaResourceResponse(command=await self._give(text, about=request.sid, to=request.target_node))
 
     async def StopHaResource(self, request: pb.StopHaResourceRequest, context: Any) -> pb.StopHaResourceResponse:
         text = commands.stop_text(request.sid, request.timeout_seconds)
@@ -323,14 +323,15 @@ class HaService(ha_pb2_grpc.HaServiceServicer):
         """Return the HA state for read-only calls. Without quorum, return the last known state."""
         return await self._painter.paint(self._identity(), needs_majority=False)
 
-    async def _give(self, text: str, *, about: str = "") -> pb.HaCommand:
+    async def _give(self, text: str, *, about: str = "", to: str = "") -> pb.HaCommand:
         """Submit a command to the HA manager.
 
         `about` names a resource that must exist. It is checked here because the manager's rejection would not
-        distinguish a missing resource from other errors.
+        distinguish a missing resource from other errors. `to` is the target of a move.
         """
         if about:
             (await HaResources.load(self._store, linearizable=True)).section(about)
+            await wait_for_adoption(self._store, about, commands.node_name(to) if to else "")
         return messages.command_message(await commands.submit_command(self._store, text))
 
     async def node_names(self) -> list[NodeName]:

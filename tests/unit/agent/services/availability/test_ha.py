@@ -366,6 +366,20 @@ async def test_migrate_command_is_accepted_and_can_be_queried(service: HaService
     assert (again.id, again.state) == (command.id, "accepted")
 
 
+@pytest.mark.usefixtures("manager")
+async def test_a_move_waits_a_limited_time_for_its_target_to_guard_the_guest(service, store, monkeypatch):
+    path = lrm_status_path("n3")
+    guarding = store.text(path)
+    store.put(path, render(LrmStatus(state="active", incarnation=1)))
+    request = pb.MigrateHaResourceRequest(sid="vm:100", target_node="n3")
+    monkeypatch.setattr("agent.store.ha_status.ADOPTION_S", 0.2)
+    with pytest.raises(Refused, match="does not guard vm:100"):
+        await service.MigrateHaResource(request, None)
+    monkeypatch.undo()
+    asyncio.get_running_loop().call_later(0.3, store.put, path, guarding)
+    assert (await service.MigrateHaResource(request, None)).command.state == "accepted"
+
+
 async def test_command_for_unmanaged_resource_is_not_submitted(service: HaService, store: Store) -> None:
     move = {"sid": "ct:999", "target_node": "n3"}
     for answer in (
