@@ -213,6 +213,9 @@ def stopped(case: ResourceContext, service: Service) -> Service:
     if case.wants_running(service):
         if not place:
             return case.explain(service, "config file is missing", Remedy.disable)
+        if place in case.placing.exclusions(case.sid):
+            # The resource was just added. Placing it now would move it away from a healthy node.
+            return case.explain(service, f"waiting to start: {place} does not guard it yet", Remedy.wait)
         choice = moves.choose_start_node(case, service, place)
         if choice.node == place:
             return case.order_start(service, "start requested", node=place)

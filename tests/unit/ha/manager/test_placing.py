@@ -176,3 +176,14 @@ def test_a_node_that_comes_back_without_its_disks_does_not_start_its_guests() ->
     assert after(barred).target in ("n2", "n3")
     assert "fenced from its storage" in after(barred).cause
     assert after(barred).maintenance_node == "", "an uninformed manager would otherwise fail back"
+
+
+def test_a_start_waits_for_the_guests_own_node_to_guard_it():
+    def start(**how):
+        stopped = Service(state=State.stopped, node=N1, uid="stop", incarnation=1)
+        entry = after(replace(cluster(**how), status=ManagerStatus(service_status={A: stopped})))
+        return entry.state, entry.node
+
+    assert start(unguarded="n1") == (State.stopped, N1)
+    assert start(unguarded="n2") == (State.started, N1)
+    assert start(unguarded="n1", late="n1")[0] is State.relocate
