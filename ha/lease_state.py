@@ -18,6 +18,8 @@ GUESTS_FILE = KEEPER_DIR / "guests.json"
 
 # gRPC metadata key for HA start requests. It carries the lease incarnation of the order.
 ORDER_KEY = "kvorum-ha-lease"
+# Start of the phase of a task that only waits for HA. HA must not wait for such a task in turn.
+WAITING_FOR_HA = "waiting for HA"
 
 LIVE = "live"
 PAUSED = "paused"

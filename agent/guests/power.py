@@ -33,6 +33,7 @@ from kvorum.preflight import require_none
 from . import vm_start
 from .context import OperationContext, Storages
 from .disk_config import UNFINISHED_KEY
+from .ha_wait import wait_for_restart
 from .hardware_check import hardware_obstacles
 from .hooks import run_hook
 from .inventory import GuestFile, GuestKind
@@ -285,7 +286,7 @@ async def reboot_guest(
 ) -> None:
     """Shut a guest down and start it with its latest config. Queued operations run between the two steps.
 
-    For an HA guest, only the shutdown happens here and HA restarts it immediately. If the agent started it, HA could
+    For an HA guest, the task shuts it down and waits for HA to start it. If the agent started it, HA could
     treat it as stopped and move it while it boots.
     """
     file = await context.own(vmid)
@@ -297,9 +298,12 @@ async def reboot_guest(
     require_none(obstacles, f"reboot guest {vmid}, because it would not start again")
     if await context.is_ha_managed(file):
         await _shutdown_for_ha_restart(context, handle, file, timeout_s=timeout_s, queue_s=queue_s)
-        return
-    handle.leave(reboot_continuation(file, observed, timeout_s=timeout_s))
-    await shutdown_guest(context, handle, vmid, timeout_s=timeout_s, queue_s=queue_s)
+        if await wait_for_restart(context, handle, file):
+            return
+        context.rebooting.discard(vmid)
+    else:
+        handle.leave(reboot_continuation(file, observed, timeout_s=timeout_s))
+        await shutdown_guest(context, handle, vmid, timeout_s=timeout_s, queue_s=queue_s)
     await _start_after_shutdown(context, handle, vmid, queue_s=queue_s)
 
 
@@ -357,7 +361,6 @@ async def _shutdown_for_ha_restart(
     except BaseException:
         context.rebooting.discard(file.vmid)
         raise
-    handle.log(f"HA will restart {file.sid}")
 
 
 class Resettable(Protocol):

@@ -4,6 +4,7 @@ import contextlib
 from dataclasses import replace
 
 from agent.guests.context import OperationContext
+from agent.guests.ha_wait import wait_for_restart
 from agent.guests.inventory import GuestFile
 from agent.guests.migration_lock import locked
 from agent.guests.power import start_guest
@@ -13,6 +14,7 @@ from agent.replication.selection import replicated_volumes
 from agent.store import edit
 from agent.store.ha_status import require_restart
 from agent.tasks import TaskHandle, TaskRunner, rolling_back
+from agent.tasks.outage import SHORT_OUTAGE_S, retrying
 from agent.tasks.queue import TASK_QUEUE_TIMEOUT_S
 from ha.config.options import DATACENTER_CFG
 from kvorum.errors import Refused, TaskFailed, Timeout
@@ -57,7 +59,12 @@ async def check_migration(source: SourceContext, file: GuestFile, spec: Migratio
 
 
 async def migrate_guest(
-    source: SourceContext, handle: TaskHandle, spec: MigrationSpec, *, queue_s: float = TASK_QUEUE_TIMEOUT_S
+    source: SourceContext,
+    handle: TaskHandle,
+    spec: MigrationSpec,
+    *,
+    queue_s: float = TASK_QUEUE_TIMEOUT_S,
+    by_ha: bool = False,
 ) -> None:
     host = source.host
     settings = await load_settings(host)
@@ -80,7 +87,7 @@ async def migrate_guest(
         settings, spec = replace(settings, bandwidth_limit=limit), replace(spec, bandwidth_limit=limit)
         if plan.mode is MigrationMode.live:
             await require_compatible(host, file.vmid, spec.target, source.target(spec.target))
-        needs_start = plan.mode is MigrationMode.restart and not await host.is_ha_managed(file)
+        was_managed = await host.is_ha_managed(file)
         handle.progress(0.0, f"{plan.mode} migration to {spec.target}")
         handle.undo(lambda: unlock(host, file))
         file = await host.rewrite(file, locked(file.config), reason=f"migrate to {spec.target}")
@@ -92,10 +99,25 @@ async def migrate_guest(
             else:
                 await move_stopped(source, handle, file, plan, spec, replica=replica)
         await deactivate_guest(file, storages)
-    if needs_start:
+    if plan.mode is MigrationMode.restart and not (
+        was_managed and await _ha_starts(host, handle, file, spec, by_ha=by_ha)
+    ):
         await _start_or_return(source, handle, plan, spec)
     if plan.mode is not MigrationMode.live:
         handle.progress(1.0, f"guest {file.vmid} belongs to {spec.target}")
+
+
+async def _ha_starts(
+    host: OperationContext, handle: TaskHandle, file: GuestFile, spec: MigrationSpec, *, by_ha: bool
+) -> bool:
+    """Leave the start of a moved container to HA. Returns False if it has left HA meanwhile."""
+    if by_ha:
+        # HA orders the start only after this task has ended.
+        return await retrying(handle.log, lambda: host.is_ha_managed(file), limit_s=SHORT_OUTAGE_S)
+    node = await wait_for_restart(host, handle, file)
+    if node not in (None, spec.target):
+        raise TaskFailed(f"HA started {file.sid} on {node} instead of {spec.target}", remedy="see the task log")
+    return node is not None
 
 
 async def _start_or_return(source: SourceContext, handle: TaskHandle, plan: MigrationPlan, spec: MigrationSpec) -> None:

@@ -13,7 +13,7 @@ import grpc
 from ha import lrm
 from ha.detached_thread import run_detached
 from ha.keeper.processes import GuardedGuest, GuestProcesses, IncompleteScan, scan
-from ha.lease_state import ORDER_KEY
+from ha.lease_state import ORDER_KEY, WAITING_FOR_HA
 from kvorum._internal.ceph import NOT_RESPONDING
 from kvorum.config.start_timeout import BASE_S, start_timeout_s
 from kvorum.errors import KvorumError, Refused, Timeout
@@ -89,7 +89,7 @@ class LrmExecutor:
                 await asyncio.sleep(SETTLE_POLL_S)
                 continue
             return frozenset(
-                f"{START_TASKS[task.type]}:{task.subject}" for task in answer.tasks if task.type in START_TASKS
+                f"{START_TASKS[task.type]}:{task.subject}" for task in _acting(answer) if task.type in START_TASKS
             )
 
     async def settle(self, sid: str) -> None:
@@ -212,7 +212,7 @@ class LrmExecutor:
     async def _migration_of(self, vmid: int) -> str:
         request = task_pb2.ListTasksRequest(node=node_resource(self._node), vmid=vmid, running_only=True)
         answer = await self._tasks.ListTasks(request, timeout=START_S, metadata=CALLER)
-        return next((task.upid for task in answer.tasks if task.type in ("qmigrate", "vzmigrate")), "")
+        return next((task.upid for task in _acting(answer) if task.type in ("qmigrate", "vzmigrate")), "")
 
     async def _is_running(self, upid: str, vmid: int) -> bool:
         request = task_pb2.ListTasksRequest(node=node_resource(self._node), vmid=vmid, running_only=True)
@@ -227,6 +227,10 @@ class LrmExecutor:
         answer = await self._tasks.WaitTask(request, timeout=timeout_s + CALL_S, metadata=CALLER)
         if answer.task.state != task_pb2.TASK_STATE_OK:
             raise KvorumError(answer.task.error or "the task was interrupted")
+
+
+def _acting(answer: task_pb2.ListTasksResponse) -> list[task_pb2.Task]:
+    return [task for task in answer.tasks if not task.phase.startswith(WAITING_FOR_HA)]
 
 
 async def _kill(sid: str) -> None:

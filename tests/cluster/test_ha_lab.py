@@ -415,6 +415,61 @@ def test_a_guest_is_not_stopped_for_a_restart_that_ha_cannot_do(lab, obstacle):
     assert [pid(lab, sid) for sid in SIDS] == before
 
 
+@contextmanager
+def hook(node, phase, command):
+    """Run a shell command in one phase of the container's life."""
+    path = "/srv/shared/snippets/hook"
+    script = f'#!/bin/sh\n[ "$2" != {phase} ] || {command}\n'
+    node.run(["sh", "-c", 'mkdir -p "${0%/*}" && printf %s "$1" >"$0" && chmod +x "$0"', path, script])
+    with client_of(node) as client:
+        client.guests.update(101, {"hookscript": "shared:snippets/hook"})
+    try:
+        yield
+    finally:
+        node.run(["truncate", "--size", str(len("#!/bin/sh")), path])
+
+
+def restart_container(lab, verb):
+    node = owner(lab, CONTAINER)
+    target = next(one.name for one in lab.nodes if one.name != node.name)
+    options = [target, "--restart"] if verb == "migrate" else []
+    return node.run(["kvorum", "ct", verb, "101", *options], timeout_s=120.0, is_checked=False)
+
+
+def container_pid(lab):
+    with client_at(lab) as client:
+        return client.guests.get(101).pid
+
+
+@pytest.mark.parametrize("verb", ["reboot", "migrate"])
+def test_a_restart_ends_once_the_guest_runs_again(lab, verb):
+    with hook(owner(lab, CONTAINER), "pre-start", "sleep 2"):
+        result = restart_container(lab, verb)
+        assert result.returncode == 0, result
+        assert container_pid(lab)
+
+
+@pytest.mark.parametrize("verb", ["reboot", "migrate"])
+def test_a_guest_that_leaves_ha_during_a_restart_runs_again(lab, verb):
+    node = owner(lab, CONTAINER)
+    try:
+        with hook(node, "pre-stop", "sed -i /^ct:/,/^$/d /etc/kvorum/ha/resources.cfg"):
+            result = restart_container(lab, verb)
+            assert result.returncode == 0, result
+            assert container_pid(lab)
+    finally:
+        kvorum_ha(node, "add", CONTAINER)
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("verb", ["reboot", "migrate"])
+def test_a_restart_fails_if_ha_cannot_start_the_guest(lab, verb):
+    with hook(owner(lab, CONTAINER), "pre-start", "false"):
+        result = restart_container(lab, verb)
+    assert result.returncode != 0, result
+    assert "pre-start" in result.stderr
+
+
 def test_forced_leave_stops_guest_before_failover(lab: Lab, watch: DoubleRunDetector) -> None:
     # Must run last: it leaves only two nodes.
     victim = owner(lab, VM)

@@ -369,11 +369,7 @@ class GuestService(GuestRpcService, guest_pb2_grpc.GuestServiceServicer):
         spec = await migration_spec(self._runtime, file, request)
         if request.validate_only:
             return None
-        queue_s = _queue_timeout()
-
-        async def work(handle: TaskHandle) -> None:
-            await migrate_guest(self._runtime.source_context, handle, spec, queue_s=queue_s)
-
+        work = partial(migrate_guest, self._runtime.source_context, spec=spec, queue_s=_queue_timeout(), by_ha=_is_ha())
         return _task(file.kind, "migrate", work)
 
     @on_owner

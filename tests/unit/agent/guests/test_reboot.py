@@ -169,13 +169,16 @@ async def test_ha_restarts_rebooting_guest_without_counting_a_crash(tmp_path: Pa
     world.host.lease = lambda: LIVE
     world.driver.states[VMID] = RunState.running
     upid = (await world.ask("RebootGuest", guest_pb2.RebootGuestRequest(name="guests/100"))).task
-    assert await world.ended(upid) is TaskState.ok
-    assert world.driver.states == {} and "qmreboot" in upid
+    async with asyncio.timeout(10):
+        while world.driver.states:
+            await asyncio.sleep(0.01)
+    assert "qmreboot" in upid
     for reboots in (True, False):
         with calling_as(BY_HA):
             order = SimpleNamespace(invocation_metadata=lambda: ())
             answer = await world.guests.StartGuest(guest_pb2.StartGuestRequest(name="guests/100"), order)
         assert (answer.reboots, await world.ended(answer.task)) == (reboots, TaskState.ok)
+    assert await world.ended(upid) is TaskState.ok
     assert len(world.driver.started) == 1
 
 

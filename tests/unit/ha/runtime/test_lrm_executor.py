@@ -12,6 +12,7 @@ import pytest
 
 from ha import lrm
 from ha.keeper.processes import IncompleteScan
+from ha.lease_state import WAITING_FOR_HA
 from ha.runtime import lrm_executor
 from ha.runtime.lrm_executor import LrmExecutor
 from kvorum._internal.ceph import NOT_RESPONDING
@@ -50,6 +51,12 @@ async def test_pending_starts_are_listed_once_agent_responds(monkeypatch: pytest
     agent = Agent(None, [task("qmstart", "100"), task("vzstart", "101"), task("qmigrate", "102")])
     assert await executor_of(agent, monkeypatch).starting() == {"vm:100", "ct:101"}
     assert agent.asked[-1].running_only and agent.asked[-1].page_size == 1000, "the list must be complete"
+
+
+async def test_a_reboot_that_waits_for_ha_is_not_a_pending_start(monkeypatch):
+    waiting = task("qmreboot", "100")
+    waiting.phase = f"{WAITING_FOR_HA}: starting on n1"
+    assert await executor_of(Agent([waiting, task("vzreboot", "101")]), monkeypatch).starting() == {"ct:101"}
 
 
 async def test_settle_waits_only_for_its_own_guest(monkeypatch: pytest.MonkeyPatch) -> None:
