@@ -207,7 +207,9 @@ def _with_orders_completed(view: View) -> View:
             continue
         if service.uid in node.lrm.results or service.incarnation != node.lrm.incarnation:
             continue
-        if service.state is not State.started and service.state not in RELEASING_STATES:
+        # A VM that arrived live reports that it runs, and so skips its start order.
+        has_arrived = service.state is State.request_start and service.waits_for and service.running_since
+        if service.state is not State.started and service.state not in RELEASING_STATES and not has_arrived:
             continue
         if service.state is State.migrate and service.cmd and sid in configs and configs[sid].node == service.node:
             configs[sid] = replace(configs[sid], node=NodeName(service.target), version=configs[sid].version + 1)

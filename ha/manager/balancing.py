@@ -24,6 +24,9 @@ def rebalance(
     if not view.options.budget.is_enabled or view.status.disarm is not None:
         return after, BalanceHistory()
     held = {sid for sid, config in view.configs.items() if config.lock}
+    for sid in resources.keys() & services.keys() & view.rules.orders.waits.keys():
+        if moves.restart_obstacle(ResourceContext(view, resources[sid], now, placing), services[sid]):
+            held.add(sid)
     movable = [Sid(sid) for sid, one in services.items() if sid not in held and _is_movable(one, placing, now)]
     plan = balance(placing.situation_now(), view.options.budget, now, view.history, movable)
     for move in plan.moves:

@@ -100,7 +100,8 @@ class CommandProcessor:
             raise CommandRejected(f"{sid} is on {target} already")
         together = self._group(sid)
         for one in together:
-            self._check_rules(one, target, together)
+            if why := moves.rule_conflict(self.view, self.services, one, target, together):
+                raise CommandRejected(why)
         moved: list[str] = []
         for one in together:
             case, service = self._service(one)
@@ -121,8 +122,10 @@ class CommandProcessor:
             if not case.is_ready(target):
                 raise CommandRejected(f"{target} is not ready: it has no live lease, or does not guard {one} yet")
             is_live = verb == moves.MIGRATE and service.state is State.started
-            if why := self.placing.obstacles(case.sid, is_live=is_live).get(NodeName(target)):
+            if why := self.placing.obstacles(case.sid, is_live=is_live).get(NodeName(target), ""):
                 raise CommandRejected(f"{one} cannot move: {target} {why}")
+            if why := moves.restart_obstacle(case, service, verb):
+                raise CommandRejected(f"{one} cannot move: {why}")
             moved.append(one)
         before = dict(self.services)
         others: list[str] = []
@@ -155,16 +158,6 @@ class CommandProcessor:
         """Return `sid` followed by the resources that must run with it."""
         others = [one for one in self.view.rules.terms(Sid(sid)).group if one != sid and one in self.services]
         return (sid, *others)
-
-    def _check_rules(self, sid: str, target: str, together: tuple[str, ...]) -> None:
-        terms = self.view.rules.terms(Sid(sid))
-        if terms.allowed is not None and NodeName(target) not in terms.allowed:
-            raise CommandRejected(f"{sid} may not run on {target}: {', '.join(terms.allowed_by)}")
-        for other, rule in terms.apart.items():
-            held = self.services.get(other)
-            is_there = held is not None and held.state is not State.stopped and target in (held.node, held.target)
-            if is_there and other not in together:
-                raise CommandRejected(f"{other} is on {target}, and rule {rule} keeps them apart")
 
     def _check_target(self, target: str) -> None:
         node = self.view.nodes.get(NodeName(target))

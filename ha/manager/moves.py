@@ -6,11 +6,14 @@ after the source has released the guest. Fencing either node at any point leaves
 """
 
 import math
+from collections.abc import Collection, Mapping
 
 import msgspec
 
 from ha.placement import Choice, Preference
 from ha.status import CONFIG_RETURNED, IF_IDLE, Mode, Remedy, Service, State
+from ha.view import View
+from kvorum.ids import NodeName, Sid
 
 from . import start_order
 from .resource_context import ResourceContext, backoff_s, in_batch
@@ -42,6 +45,28 @@ def begin(case: ResourceContext, service: Service, verb: str, target: str, cause
         return entry
     member = case.node(target)
     return msgspec.structs.replace(entry, carried_to=target, carried_uid=member.uid if member is not None else "")
+
+
+def restart_obstacle(case: ResourceContext, service: Service, verb: str = MIGRATE) -> str:
+    """Return why a move would shut the guest down and leave it off, or an empty string."""
+    is_live = verb == MIGRATE and case.sid.startswith("vm:")
+    why = "" if is_live or service.state is not State.started else start_order.endless_wait(case)
+    return why and f"its start would wait for {why}"
+
+
+def rule_conflict(
+    view: View, services: Mapping[str, Service], sid: str, target: str, together: Collection[str] = ()
+) -> str:
+    """Return why a strict rule keeps the guest off `target`, or an empty string. The guests in `together` move too."""
+    terms = view.rules.terms(Sid(sid))
+    if terms.allowed is not None and NodeName(target) not in terms.allowed:
+        return f"{sid} may not run on {target}: {', '.join(terms.allowed_by)}"
+    for other, rule in terms.apart.items():
+        held = services.get(other)
+        is_there = held is not None and held.state is not State.stopped and target in (held.node, held.target)
+        if is_there and other not in together:
+            return f"{other} is on {target}, and rule {rule} keeps them apart"
+    return ""
 
 
 def running_cause(node: str) -> str:
@@ -291,6 +316,9 @@ def _waits(case: ResourceContext, service: Service, what: str) -> Service | None
         return case.explain(
             service, f"{_describe_state(service)}; {what}, but {locked_cause(lock)}", Remedy.wait, Remedy.mend
         )
+    if why := restart_obstacle(case, service):
+        cause = f"{_describe_state(service)}; {what}, but it cannot move: {why}"
+        return case.explain(service, cause, Remedy.make_room, Remedy.wait)
     if not case.is_waiting(service.move_after, MOVE_RETRY_MAX_S):
         return None
     return case.explain(

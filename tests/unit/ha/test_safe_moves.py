@@ -6,11 +6,12 @@ import msgspec
 import pytest
 
 from ha import what_if
+from ha.config.resources import Request, Resource
 from ha.failover_capacity import check_capacity
 from ha.manager import decide
 from ha.obstacles import obstacles_of, storage_facts
-from ha.rules import Affinity, NodeAffinity, ResourceAffinity
-from ha.status import IF_IDLE, Result, State
+from ha.rules import Affinity, NodeAffinity, ResourceAffinity, StartOrder
+from ha.status import IF_IDLE, Result, Service, State
 from ha.view import Command, Obstacles
 from kvorum.config import GuestConfig, SectionConfig
 
@@ -136,3 +137,50 @@ def test_obstacles_come_from_storage_cfg_and_node_reports():
     assert excluded("ide2: local:iso/a.iso,media=cdrom\n", n2={"volume local:iso/a.iso": True}) == ([N3], [N3])
     assert excluded("net0: virtio,bridge=vmbr1\n", n2={"bridge vmbr1": False}) == ([N2], [N2])
     assert excluded("hostpci0: 0000:01:00.0\n") == ([N2, N3], [N2, N3])
+
+
+CT = "ct:110"
+
+
+def after_a_stopped_guest(sid, *rules, first=B, **options):
+    """Return a cluster in which `sid` runs on n1, C is stopped, and B waits for C."""
+    chain = StartOrder("chain", frozenset({B}), frozenset({C}), is_strict=True)
+    order = StartOrder("order", frozenset({sid}), frozenset({first}), **{"is_strict": True, **options})
+    today = view({sid: N1, B: N2, C: N2}, chain, order, *rules)
+    idle = Service(state=State.stopped, node=N2, uid="idle", incarnation=1, request=Request.stopped)
+    waiting = Service(state=State.request_start, node=N2, uid="waits", incarnation=1, waits_for=(C,), is_stuck=True)
+    running = msgspec.structs.replace(today.status.service_status[sid], running_since=900)
+    services = {sid: running, B: waiting, C: idle}
+    return replace(
+        today,
+        resources={**today.resources, C: Resource(C, Request.stopped)},
+        status=msgspec.structs.replace(today.status, service_status=services),
+    )
+
+
+@pytest.mark.parametrize("first", [B, C])
+def test_maintenance_does_not_stop_a_container_that_would_not_start_again(first):
+    today = in_maintenance(after_a_stopped_guest(CT, first=first))
+    entry = what_if.simulate_rounds(today, 1000).end.status.service_status[CT]
+    assert (entry.state, entry.node, entry.is_move_blocked) == (State.started, N1, True)
+    assert first in entry.cause
+
+
+def test_a_preferred_node_is_no_reason_to_stop_such_a_container():
+    today = after_a_stopped_guest(CT, NodeAffinity("home", frozenset({CT}), {N3: 1}))
+    entry = what_if.simulate_rounds(today, 1000).end.status.service_status[CT]
+    assert (entry.state, entry.node) == (State.started, N1)
+
+
+@pytest.mark.parametrize(("sid", "options"), [(A, {}), (CT, {"is_strict": False}), (CT, {"deadline_s": 30})])
+def test_a_guest_that_would_run_afterwards_moves_despite_its_start_order(sid, options):
+    today = after_a_stopped_guest(sid, first=C, **options)
+    assert what_if.if_drained(today, N1, 1000)[0].target
+
+
+@pytest.mark.parametrize(
+    ("verb", "sid", "state"), [("migrate", CT, "refused"), ("relocate", A, "refused"), ("migrate", A, "accepted")]
+)
+def test_a_command_does_not_stop_a_guest_that_would_not_start_again(verb, sid, state):
+    today = replace(after_a_stopped_guest(sid), commands=(Command("c", 1, f"{verb} {sid} n3"),))
+    assert decide(today, 1000).status.answers["c"].state == state

@@ -3,14 +3,16 @@
 from dataclasses import replace
 
 import msgspec
+import pytest
 
 from ha.config.options import Options
-from ha.config.resources import Resource
+from ha.config.resources import Request, Resource
 from ha.leases import FAST, Lease
 from ha.manager import decide
 from ha.placement import Policy
 from ha.placement.balance import BalanceHistory, BalanceLimits
 from ha.placement.scoring import Demand, Mode, Usage
+from ha.rules import StartOrder, compile_rules
 from ha.status import Disarm, DisarmState, LrmStatus, ManagerStatus, NodeState, Result, Service, State
 from ha.view import Config, Node, View
 from kvorum.ids import NodeName, NodeUid, Sid
@@ -20,29 +22,29 @@ SIDS = tuple(Sid(f"vm:{100 + number}") for number in range(6))
 GIB = 1 << 30
 
 
-def _crowded() -> View:
+def _crowded(sids=SIDS) -> View:
     """Six guests on n1, none elsewhere."""
-    results = {f"o-{sid}": Result(sid=sid, state="started", exit_code=0) for sid in SIDS}
+    results = {f"o-{sid}": Result(sid=sid, state="started", exit_code=0) for sid in sids}
     nodes = {
         name: Node(
             name,
             NodeUid(f"u-{name}"),
             Lease(1, 9, False, 0.5, FAST.terms),
-            LrmStatus(incarnation=1, tracked=SIDS, results=results),
+            LrmStatus(incarnation=1, tracked=sids, results=results),
             capacity=Usage(8.0, 16.0 * GIB),
         )
         for name in (N1, N2, N3)
     }
     services: dict[str, Service] = {
-        sid: Service(state=State.started, node="n1", uid=f"o-{sid}", incarnation=1, running=1) for sid in SIDS
+        sid: Service(state=State.started, node="n1", uid=f"o-{sid}", incarnation=1, running=1) for sid in sids
     }
     return View(
         is_leader=True,
         is_quorate=True,
         self_node=N1,
         nodes=nodes,
-        resources={sid: Resource(sid) for sid in SIDS},
-        configs={sid: Config(N1, 5, demand=Demand(Usage(1.0, 2.0 * GIB))) for sid in SIDS},
+        resources={sid: Resource(sid) for sid in sids},
+        configs={sid: Config(N1, 5, demand=Demand(Usage(1.0, 2.0 * GIB))) for sid in sids},
         status=ManagerStatus(
             master_node="n1", service_status=services, node_status=dict.fromkeys(nodes, NodeState.online)
         ),
@@ -59,6 +61,17 @@ def test_sustained_imbalance_moves_two_guests_at_a_time() -> None:
     assert len(moving) == 2
     assert all("rebalancing" in entry.cause for entry in moving)
     assert decision.history.is_balancing
+
+
+@pytest.mark.parametrize(("is_strict", "moves"), [(True, 0), (False, 2)])
+def test_containers_that_would_not_start_again_are_not_moved(is_strict, moves):
+    first, *others = sids = tuple(sid.replace("vm", "ct") for sid in SIDS)
+    view = _crowded(sids)
+    order = StartOrder("order", frozenset(others), frozenset({first}), is_strict=is_strict)
+    resources = {**view.resources, first: Resource(first, Request.stopped)}
+    view = replace(view, resources=resources, rules=compile_rules([order], sids, tuple(view.nodes)))
+    entries = decide(view, 1000.0).status.service_status.values()
+    assert sum(entry.state is State.relocate for entry in entries) == moves
 
 
 def test_brief_imbalance_moves_nothing() -> None:
