@@ -1,6 +1,6 @@
-"""HA admission control: whether the cluster tolerates node failures, before and after adding a resource.
+"""HA admission control: whether the cluster tolerates node failures with a new resource, and whether one may migrate.
 
-`ha.failover_capacity` performs the analysis. This module changes no state.
+`ha.failover_capacity` and `ha.manager` perform the analysis. This module changes no state.
 """
 
 from collections.abc import Mapping, Sequence
@@ -11,6 +11,9 @@ import msgspec
 from ha.config.resources import Resource
 from ha.configuration import FILES, load_configuration
 from ha.failover_capacity import CapacityReport, FailureScenario, check_capacity, regressions
+from ha.manager import moves
+from ha.manager.placing import RoundPlacement
+from ha.manager.resource_context import ResourceContext
 from ha.rules import compile_rules
 from ha.runtime.obstacle_cache import ObstacleCache
 from ha.status import Service, State
@@ -75,6 +78,27 @@ def admit(snapshot: HaSnapshot, sid: Sid, *, is_forced: bool) -> Admission:
             {node: snapshot.keepers[node].watchdog for node in snapshot.view.nodes if node in snapshot.keepers}
         )
     )
+
+
+def admit_migration(view: View, sid: Sid, target: NodeName, *, is_restart: bool, now: float) -> None:
+    """Raise Refused if HA would undo a running guest's migration, or would not start it on `target` after a shutdown."""
+    services = view.status.service_status
+    resource = (view.resources or {}).get(sid)
+    if resource is None or sid not in services or view.status.is_disarmed:
+        return
+    why = moves.rule_conflict(view, services, sid, target)
+    if is_restart and not why:
+        why = _restart_obstacle(ResourceContext(view, resource, now, RoundPlacement(view)), services[sid], target)
+    if why:
+        raise Refused(f"{sid} cannot migrate: {why}", remedy=f"see 'kvorum ha explain {sid}'")
+
+
+def _restart_obstacle(case: ResourceContext, service: Service, target: NodeName) -> str:
+    if not case.placing.is_allowed(case.sid, target):
+        return "a rule keeps it with other guests, which only 'kvorum ha migrate' moves too"
+    if why := case.placing.lacks_capacity(case.sid, target):
+        return f"{target} {why}"
+    return moves.restart_obstacle(case, service)
 
 
 def watchdog_warnings(watchdogs: Mapping[NodeName, str]) -> tuple[str, ...]:

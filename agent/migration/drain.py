@@ -2,11 +2,13 @@
 
 import asyncio
 import contextlib
+import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 import msgspec
 
+from agent.guests.ha_wait import WAIT_S
 from agent.guests.inventory import GuestFile
 from agent.ha import commands
 from agent.ha.status import HaSnapshot
@@ -14,6 +16,7 @@ from agent.store.ha_status import manager_status
 from agent.tasks import TaskHandle, TaskRunner, TaskState
 from agent.tasks.record import UndoStep
 from ha import what_if
+from ha.config.resources import Request
 from ha.manager.placing import RoundPlacement
 from ha.placement import Scheduler
 from ha.status import State
@@ -118,7 +121,7 @@ class Drain:
         return MigrationSpec(file.vmid, NodeName(target), self.spec.with_local_disks, restart=True)
 
     async def run(self, handle: TaskHandle, *, now: float) -> None:
-        """Move the guests. Raises TaskFailed, after trying all of them, if any stay."""
+        """Move the guests. Raises TaskFailed, after trying all of them, if any stay or do not start."""
         handle.leave(UndoStep(kind=RESUME_DRAIN, arguments={"spec": msgspec.json.encode(self.spec).decode()}))
         steps = await self.plan(now=now)
         workers = asyncio.Semaphore(self.spec.max_workers or (await load_settings(self.source.host)).max_workers)
@@ -131,7 +134,7 @@ class Drain:
                     results[vmid] = await (self._move_by_ha if step.mode == BY_HA else self._move)(handle, step)
             except KvorumError as error:
                 results[vmid] = error.message
-            result = f"stays: {results[vmid]}" if results[vmid] else "moved"
+            result = f"failed: {results[vmid]}" if results[vmid] else "moved"
             handle.progress(len(results) / len(steps), f"[{len(results)}/{len(steps)}] guest {vmid} {result}")
 
         async with asyncio.TaskGroup() as group:
@@ -139,7 +142,7 @@ class Drain:
                 group.create_task(move(step))
         if left := [f"guest {vmid}: {cause}" for vmid, cause in sorted(results.items()) if cause]:
             raise TaskFailed(
-                f"{len(left)} of {len(steps)} guests did not move: {'; '.join(left[:5])}", remedy="see the task log"
+                f"{len(left)} of {len(steps)} guests failed to move: {'; '.join(left[:5])}", remedy="see the task log"
             )
 
     async def _move(self, handle: TaskHandle, step: DrainStep) -> str:
@@ -168,7 +171,7 @@ class Drain:
             if service is None:
                 return "it was removed from HA during the drain"
             if service.node != here:
-                return ""
+                return await self._wait_for_start(sid, here)
             if answer is not None and answer.state in ("failed", "refused"):
                 return answer.cause
             if service.state in (*_IDLE, State.freeze) or (status.is_drained(here) and service.is_move_blocked):
@@ -178,6 +181,18 @@ class Drain:
                     return step.cause
                 command = (await commands.submit_command(store, commands.move_text("migrate", sid, step.target))).id
             await asyncio.sleep(POLL_S)
+
+    async def _wait_for_start(self, sid: str, source: NodeName) -> str:
+        """Wait for HA to run a guest that has left `source`. Return why it does not, or an empty string."""
+        deadline = time.monotonic() + WAIT_S
+        while service := (await manager_status(self.source.host.store)).service_status.get(sid):
+            # A guest that waits for a stopped or failed one may wait forever, and the move is not the cause.
+            if service.running or service.request != Request.started or service.is_stuck:
+                return f"HA moved it back to {source}" if service.node == source else ""
+            if service.state in (State.error, State.freeze) or time.monotonic() > deadline:
+                return f"it does not run on {service.node}: {service.cause}"
+            await asyncio.sleep(POLL_S)
+        return ""
 
 
 def _is_active_in_ha(view: View, file: GuestFile) -> bool:

@@ -102,7 +102,7 @@ async def migrate_guest(
     if plan.mode is MigrationMode.restart and not (
         was_managed and await _ha_starts(host, handle, file, spec, by_ha=by_ha)
     ):
-        await _start_or_return(source, handle, plan, spec)
+        await _start_or_return(source, handle, file, plan, spec)
     if plan.mode is not MigrationMode.live:
         handle.progress(1.0, f"guest {file.vmid} belongs to {spec.target}")
 
@@ -120,13 +120,18 @@ async def _ha_starts(
     return node is not None
 
 
-async def _start_or_return(source: SourceContext, handle: TaskHandle, plan: MigrationPlan, spec: MigrationSpec) -> None:
+async def _start_or_return(
+    source: SourceContext, handle: TaskHandle, file: GuestFile, plan: MigrationPlan, spec: MigrationSpec
+) -> None:
     """Start a moved container on the target. If that fails, migrate it back and start it here."""
     target, here = source.target(spec.target), source.host.node()
     handle.progress(0.99, f"start on {spec.target}")
     try:
         await target.start(spec.vmid)
     except (TaskFailed, Refused) as error:
+        if (await source.host.remote_activity(replace(file, node=spec.target))).is_running:
+            handle.log(f"another task has started guest {spec.vmid} on {spec.target}")
+            return
         handle.log(f"{error.message}; moving it back")
         back = {spec.target_storage(Volid(disk.volume)): parse_volid(disk.volume)[0] for disk in plan.streamed}
         await target.send_back(spec.vmid, here, ",".join(f"{there}:{was}" for there, was in back.items()))

@@ -24,6 +24,7 @@ from agent.guests.reservation import REMOVE_CONFIG, remove_reserved
 from agent.guests.volume_access import free_abandoned
 from agent.guests.volume_allocation import FREE_VOLUME
 from agent.guests.volume_users import ClusterGuests
+from agent.ha.status import HaSnapshot, HaSnapshotReader
 from agent.hypervisors.capabilities import NicHook
 from agent.hypervisors.driver import Guest
 from agent.hypervisors.kvm.accel import FALLBACK_WARNING, TASK_WAIT_S, Accel
@@ -102,6 +103,7 @@ class GuestRuntime:
         self._context = context
         self._records = MigrationRecords(context.paths.tasks.parent / "migrations")
         self._records.load()
+        self._ha = HaSnapshotReader(context.store)
         self.recorder = Recorder(context.paths.graphs)
         self.vms = VmDriver(context)
         self.containers = LxcDriver(log_directory=context.paths.log)
@@ -175,6 +177,9 @@ class GuestRuntime:
 
     async def _connect_nics(self, file: GuestFile) -> None:
         await self.vms.plug_nics(resolve(file, await self.storages()))
+
+    async def ha_snapshot(self) -> HaSnapshot:
+        return await self._ha.paint(self._context.require_identity())
 
     async def require_target(self, target: NodeName) -> None:
         """Raise unless the node is an online member that can run guests."""

@@ -461,6 +461,74 @@ def test_a_guest_that_leaves_ha_during_a_restart_runs_again(lab, verb):
         kvorum_ha(node, "add", CONTAINER)
 
 
+def test_a_migration_succeeds_if_the_container_leaves_ha_during_its_start(lab):
+    node = owner(lab, CONTAINER)
+    try:
+        with hook(node, "pre-start", "{ sed -i /^ct:/,/^$/d /etc/kvorum/ha/resources.cfg; sleep 1; }"):
+            result = restart_container(lab, "migrate")
+            assert result.returncode == 0, result
+            assert container_pid(lab)
+    finally:
+        kvorum_ha(node, "add", CONTAINER)
+
+
+@contextmanager
+def rule(node, words):
+    kind, *options = words.split()
+    kvorum_ha(node, "rule", "add", kind, "obstacle", *options)
+    try:
+        yield
+    finally:
+        kvorum_ha(node, "rule", "remove", "obstacle")
+
+
+@pytest.mark.parametrize("sid", SIDS)
+def test_a_migration_against_a_strict_rule_is_refused(lab, sid):
+    node = owner(lab, sid)
+    target = next(one.name for one in lab.nodes if one.name != node.name)
+    before = pid(lab, sid)
+    words = {VM: f"vm migrate 100 {target}", CONTAINER: f"ct migrate 101 {target} --restart"}[sid].split()
+    with rule(node, f"node-affinity --resources {sid} --nodes {node.name} --strict"):
+        for options in (["--dry-run"], []):
+            result = node.run(["kvorum", *words, *options], is_checked=False)
+            assert result.returncode != 0 and "obstacle" in result.stderr, result
+        with client_of(node) as client:
+            assert "obstacle" in client.drain.targets(int(words[2])).obstacles[target]
+    assert pid(lab, sid) == before
+
+
+def test_a_container_is_not_stopped_for_a_move_while_its_start_order_would_keep_it_off(lab):
+    node = owner(lab, CONTAINER)
+    target = next(one.name for one in lab.nodes if one.name != node.name)
+    before = pid(lab, CONTAINER)
+    kvorum_ha(node, "stop", VM, "--timeout", "0")
+    try:
+        with rule(node, f"start-order --resources {CONTAINER} --after {VM} --strict"):
+            for words in (f"ct migrate 101 {target} --restart", f"ha migrate {CONTAINER} {target}"):
+                result = node.run(["kvorum", *words.split()], is_checked=False)
+                assert result.returncode != 0 and "rule obstacle" in result.stderr, result
+    finally:
+        kvorum_ha(node, "set", VM, "--state", "started")
+    assert pid(lab, CONTAINER) == before
+
+
+def drain_container(lab):
+    with client_at(lab) as client:
+        client.tasks.wait(client.drain.start(owner(lab, CONTAINER).name, vmids=[101]))
+
+
+def test_a_drain_ends_once_the_container_runs_again(lab):
+    with hook(owner(lab, CONTAINER), "pre-start", "sleep 2"):
+        drain_container(lab)
+        assert container_pid(lab)
+
+
+@pytest.mark.soak
+def test_a_drain_fails_if_ha_cannot_start_the_container(lab):
+    with hook(owner(lab, CONTAINER), "pre-start", "false"), pytest.raises(KvorumError, match="pre-start"):
+        drain_container(lab)
+
+
 @pytest.mark.soak
 @pytest.mark.parametrize("verb", ["reboot", "migrate"])
 def test_a_restart_fails_if_ha_cannot_start_the_guest(lab, verb):

@@ -366,7 +366,7 @@ class GuestService(GuestRpcService, guest_pb2_grpc.GuestServiceServicer):
     @guest_task
     async def MigrateGuest(self, request: pb.MigrateGuestRequest, context: Any, file: GuestFile) -> GuestTask | None:
         await authorize_rate(self._host, "migration", request.bandwidth_limit)
-        spec = await migration_spec(self._runtime, file, request)
+        spec = await migration_spec(self._runtime, file, request, by_ha=_is_ha())
         if request.validate_only:
             return None
         work = partial(migrate_guest, self._runtime.source_context, spec=spec, queue_s=_queue_timeout(), by_ha=_is_ha())

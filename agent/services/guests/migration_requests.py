@@ -1,10 +1,12 @@
 """Validation of MigrateGuest requests, and cancellation by a stop request."""
 
+import time
 from functools import wraps
 from typing import Any
 
 from agent.guests.inventory import GuestFile
-from agent.migration.preflight import MigrationSpec
+from agent.ha.admission import admit_migration
+from agent.migration.preflight import MigrationMode, MigrationSpec
 from agent.migration.settings import parse_storage_map
 from agent.migration.task import cancel_migrations, check_migration, plan_for
 from agent.services.guest_rpc import GuestRpcService, Rpc
@@ -14,7 +16,9 @@ from kvorum.ids import guest_resource, parse_guest_resource, parse_node_resource
 from kvorum.v1.guest_pb2 import MigrateGuestRequest
 
 
-async def migration_spec(runtime: GuestRuntime, file: GuestFile, request: MigrateGuestRequest) -> MigrationSpec:
+async def migration_spec(
+    runtime: GuestRuntime, file: GuestFile, request: MigrateGuestRequest, *, by_ha: bool
+) -> MigrationSpec:
     """Build a migration spec, raising obvious errors before a task starts. A dry run also asks the target."""
     spec = MigrationSpec(
         file.vmid,
@@ -31,9 +35,13 @@ async def migration_spec(runtime: GuestRuntime, file: GuestFile, request: Migrat
     )
     await runtime.require_target(spec.target)
     if request.validate_only:
-        await check_migration(runtime.source_context, file, spec)
+        plan = await check_migration(runtime.source_context, file, spec)
     else:
-        await plan_for(runtime.host, file, spec)
+        plan = await plan_for(runtime.host, file, spec)
+    if plan.mode is not MigrationMode.offline and not by_ha and await runtime.host.is_ha_managed(file):
+        view = (await runtime.ha_snapshot()).view
+        is_restart = plan.mode is MigrationMode.restart
+        admit_migration(view, file.sid, spec.target, is_restart=is_restart, now=time.time())
     return spec
 
 

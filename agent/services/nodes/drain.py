@@ -9,17 +9,15 @@ from typing import Any
 
 import msgspec
 
-from agent.context import AgentContext
 from agent.guests.disk_config import size_of
 from agent.guests.inventory import GuestFile
-from agent.ha.status import HaSnapshot, HaSnapshotReader
+from agent.ha.admission import admit_migration
 from agent.hypervisors.driver import RunState
 from agent.migration import cpu
 from agent.migration.drain import RESUME_DRAIN, Drain, DrainSpec, unavailable_nodes
-from agent.migration.preflight import MigrationSpec, local_volumes
+from agent.migration.preflight import MigrationMode, MigrationSpec, local_volumes
 from agent.migration.task import check_migration
 from agent.services.guest_rpc import GuestRpcService, on_owner, task_user
-from agent.services.guest_runtime import GuestRuntime
 from agent.services.registry import Registry
 from kvorum.errors import InvalidInput, KvorumError, NotFound
 from kvorum.ids import NodeName, node_resource
@@ -40,21 +38,20 @@ def register(registry: Registry) -> None:
 
 
 class DrainService(GuestRpcService, drain_pb2_grpc.DrainServiceServicer):
-    def __init__(self, context: AgentContext, runtime: GuestRuntime) -> None:
-        super().__init__(context, runtime)
-        self._context = context
-        self._reader = HaSnapshotReader(context.store)
-
     @on_owner
     async def ListMigrationTargets(  # noqa: N802
         self, request: pb.ListMigrationTargetsRequest, context: Any, file: GuestFile
     ) -> pb.ListMigrationTargetsResponse:
-        obstacles = unavailable_nodes(await self._snapshot())
+        snapshot = await self._runtime.ha_snapshot()
+        obstacles = unavailable_nodes(snapshot)
 
         async def check(node: NodeName) -> None:
             spec = MigrationSpec(file.vmid, node, with_local_disks=True, restart=True)
             try:
-                await check_migration(self._runtime.source_context, file, spec)
+                mode = (await check_migration(self._runtime.source_context, file, spec)).mode
+                if mode is not MigrationMode.offline:
+                    is_restart = mode is MigrationMode.restart
+                    admit_migration(snapshot.view, file.sid, node, is_restart=is_restart, now=time.time())
             except KvorumError as error:
                 obstacles[node] = error.message
 
@@ -72,7 +69,7 @@ class DrainService(GuestRpcService, drain_pb2_grpc.DrainServiceServicer):
         )
 
     async def GetCpuBaseline(self, request: pb.GetCpuBaselineRequest, context: Any) -> pb.GetCpuBaselineResponse:  # noqa: N802
-        snapshot, found, problems = await self._snapshot(), dict[str, cpu.NodeCpu](), dict[str, str]()
+        snapshot, found, problems = await self._runtime.ha_snapshot(), dict[str, cpu.NodeCpu](), dict[str, str]()
         online = {one.name for one in snapshot.reading.replica.members if one.connected}
 
         async def ask(node: NodeName) -> None:
@@ -128,7 +125,7 @@ class DrainService(GuestRpcService, drain_pb2_grpc.DrainServiceServicer):
         while True:
             await asyncio.sleep(1.0)
             with contextlib.suppress(KvorumError):
-                await self._snapshot()
+                await self._runtime.ha_snapshot()
                 if not self._runtime.source_context.records.departures() or time.monotonic() > deadline:
                     self._start(msgspec.json.decode(arguments["spec"], type=DrainSpec))
                     break
@@ -137,7 +134,9 @@ class DrainService(GuestRpcService, drain_pb2_grpc.DrainServiceServicer):
 
     async def _spec(self, request: pb.PlanDrainRequest | pb.DrainNodeRequest, max_workers: int = 0) -> DrainSpec:
         here = self._host.node()
-        target = (await self._snapshot()).node(request.target_node, field="target_node") if request.target_node else ""
+        target = ""
+        if request.target_node:
+            target = (await self._runtime.ha_snapshot()).node(request.target_node, field="target_node")
         if target == here:
             raise InvalidInput(f"the guests are already on {here}", field="target_node")
         if missing := set(request.vmids) - {file.vmid for file in await self._inventory.of_node(here)}:
@@ -154,7 +153,4 @@ class DrainService(GuestRpcService, drain_pb2_grpc.DrainServiceServicer):
         return self._tasks.start("migrateall", "", spec.user, partial(self._drain(spec).run, now=time.time()))
 
     def _drain(self, spec: DrainSpec) -> Drain:
-        return Drain(self._runtime.source_context, self._tasks, self._snapshot, spec)
-
-    async def _snapshot(self) -> HaSnapshot:
-        return await self._reader.paint(self._context.require_identity())
+        return Drain(self._runtime.source_context, self._tasks, self._runtime.ha_snapshot, spec)
