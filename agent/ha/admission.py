@@ -84,21 +84,19 @@ def admit_migration(view: View, sid: Sid, target: NodeName, *, is_restart: bool,
     """Raise Refused if HA would undo a running guest's migration, or would not start it on `target` after a shutdown."""
     services = view.status.service_status
     resource = (view.resources or {}).get(sid)
-    if resource is None or sid not in services or view.status.is_disarmed:
+    if resource is None or sid not in services:
         return
-    why = moves.rule_conflict(view, services, sid, target)
-    if is_restart and not why:
-        why = _restart_obstacle(ResourceContext(view, resource, now, RoundPlacement(view)), services[sid], target)
-    if why:
+    case = ResourceContext(view, resource, now, RoundPlacement(view))
+    why = moves.rule_conflict(view, services, sid, target) or moves.restart_obstacle(case, services[sid])
+    if why := why or (_unfit_for_start(case, target) if is_restart else ""):
         raise Refused(f"{sid} cannot migrate: {why}", remedy=f"see 'kvorum ha explain {sid}'")
 
 
-def _restart_obstacle(case: ResourceContext, service: Service, target: NodeName) -> str:
+def _unfit_for_start(case: ResourceContext, target: NodeName) -> str:
     if not case.placing.is_allowed(case.sid, target):
         return "a rule keeps it with other guests, which only 'kvorum ha migrate' moves too"
-    if why := case.placing.lacks_capacity(case.sid, target):
-        return f"{target} {why}"
-    return moves.restart_obstacle(case, service)
+    why = case.placing.lacks_capacity(case.sid, target)
+    return why and f"{target} {why}"
 
 
 def watchdog_warnings(watchdogs: Mapping[NodeName, str]) -> tuple[str, ...]:

@@ -12,6 +12,7 @@ from agent.guests.ha_wait import WAIT_S
 from agent.guests.inventory import GuestFile
 from agent.ha import commands
 from agent.ha.status import HaSnapshot
+from agent.hypervisors.driver import RunState
 from agent.store.ha_status import manager_status
 from agent.tasks import TaskHandle, TaskRunner, TaskState
 from agent.tasks.record import UndoStep
@@ -19,7 +20,7 @@ from ha import what_if
 from ha.config.resources import Request
 from ha.manager.placing import RoundPlacement
 from ha.placement import Scheduler
-from ha.status import State
+from ha.status import Service, State
 from ha.view import View
 from kvorum.errors import KvorumError, Refused, TaskFailed, Timeout
 from kvorum.ids import NodeName, Sid
@@ -33,6 +34,7 @@ from .task import check_migration, load_settings, migrate_guest
 RESUME_DRAIN = "resume-drain"
 POLL_S = 0.5
 BY_HA = "ha"
+_LEFT_HA = "it was removed from HA during the drain, and may be stopped"
 _IDLE = (State.stopped, State.error)
 
 
@@ -164,14 +166,15 @@ class Drain:
         """Wait for HA to move a guest, asking it to unless maintenance or an affinity rule already does."""
         store, sid, here = self.source.host.store, step.file.sid, step.file.node
         handle.log(f"guest {step.file.vmid}: waiting for HA")
+        was_running = (await self.source.host.observe(step.file)).state is not RunState.stopped
         command = ""
         while True:
             status = await manager_status(store)
             service, answer = status.service_status.get(sid), status.answers.get(command)
             if service is None:
-                return "it was removed from HA during the drain"
+                return _LEFT_HA
             if service.node != here:
-                return await self._wait_for_start(sid, here)
+                return await self._wait_for_start(sid, here, was_running=was_running)
             if answer is not None and answer.state in ("failed", "refused"):
                 return answer.cause
             if service.state in (*_IDLE, State.freeze) or (status.is_drained(here) and service.is_move_blocked):
@@ -182,17 +185,30 @@ class Drain:
                 command = (await commands.submit_command(store, commands.move_text("migrate", sid, step.target))).id
             await asyncio.sleep(POLL_S)
 
-    async def _wait_for_start(self, sid: str, source: NodeName) -> str:
+    async def _wait_for_start(self, sid: str, source: NodeName, *, was_running: bool) -> str:
         """Wait for HA to run a guest that has left `source`. Return why it does not, or an empty string."""
         deadline = time.monotonic() + WAIT_S
         while service := (await manager_status(self.source.host.store)).service_status.get(sid):
-            # A guest that waits for a stopped or failed one may wait forever, and the move is not the cause.
-            if service.running or service.request != Request.started or service.is_stuck:
-                return f"HA moved it back to {source}" if service.node == source else ""
-            if service.state in (State.error, State.freeze) or time.monotonic() > deadline:
-                return f"it does not run on {service.node}: {service.cause}"
+            if (result := start_result(service, source, was_running=was_running)) is not None:
+                return result
+            if time.monotonic() > deadline:
+                return _not_running(service)
             await asyncio.sleep(POLL_S)
-        return ""
+        return _LEFT_HA
+
+
+def start_result(service: Service, source: str, *, was_running: bool) -> str | None:
+    """Return why a guest that has left `source` does not run elsewhere, an empty string on success, or None to wait."""
+    has_arrived_live = service.state is State.request_start and service.running_since
+    if service.running or has_arrived_live or service.request != Request.started:
+        return f"HA moved it back to {source}" if service.node == source else ""
+    if service.is_stuck and not service.wait_until:
+        return _not_running(service) if was_running else ""
+    return _not_running(service) if service.state in (State.error, State.freeze) else None
+
+
+def _not_running(service: Service) -> str:
+    return f"it does not run on {service.node}: {service.cause}"
 
 
 def _is_active_in_ha(view: View, file: GuestFile) -> bool:

@@ -40,7 +40,7 @@ async def load_settings(context: OperationContext) -> MigrationSettings:
 async def plan_for(context: OperationContext, file: GuestFile, spec: MigrationSpec) -> MigrationPlan:
     state, replicated = (await context.observe(file)).state, await replicated_volumes(context, file, spec.target)
     plan = plan_migration(file, state, spec, await context.storages(), replicated)
-    if plan.mode is MigrationMode.restart and await context.is_ha_managed(file):
+    if plan.mode is not MigrationMode.offline and await context.is_ha_managed(file):
         await require_restart(context.store, file.sid)
     return plan
 

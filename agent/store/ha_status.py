@@ -30,9 +30,9 @@ async def require_readable_status(store: GuestStore) -> None:
 
 
 async def require_restart(store: GuestStore, sid: str) -> None:
-    """Raise Refused if HA is disarmed, or ConfigError if its status is damaged: it would leave a stopped guest off."""
+    """Raise Refused if HA is disarmed, or ConfigError if its status is damaged: the guest would stay off or paused."""
     if (await manager_status(store)).is_disarmed:
-        raise Refused(f"HA is disarmed and would not start {sid} again", remedy="run 'kvorum ha arm' first")
+        raise Refused(f"HA is disarmed, so {sid} could not run again", remedy="run 'kvorum ha arm' first")
 
 
 async def wait_for_adoption(store: GuestStore, sid: str, target: str = "") -> None:

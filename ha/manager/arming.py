@@ -12,6 +12,7 @@ import msgspec
 from ha.leases import is_fresh
 from ha.status import Disarm, DisarmState, Service, State
 from ha.view import View
+from kvorum.ids import Sid
 
 MODES = ("freeze", "ignore")
 DEFAULT_S = 1800
@@ -26,12 +27,18 @@ def follow(view: View, services: Mapping[str, Service], disarm: Disarm | None, n
         holding = sorted(name for name, node in view.nodes.items() if node.lease is not None and is_fresh(node.lease))
         cause = f"waiting for lease release on {', '.join(holding)}" if holding else "no node holds a lease"
         return msgspec.structs.replace(disarm, cause=cause)
-    busy = [sid for sid in sorted(services) if is_in_progress(view, services[sid])]
+    busy = [sid for sid in sorted(services) if is_in_progress(view, services[sid]) or _is_migrating(view, sid)]
     if busy:
         more = f" and {len(busy) - 5} more" if len(busy) > 5 else ""
         cause = f"waiting for operations in progress: {', '.join(busy[:5])}{more}"
         return msgspec.structs.replace(disarm, cause=cause)
     return msgspec.structs.replace(disarm, state=DisarmState.disarmed, cause="nodes are releasing their leases")
+
+
+def _is_migrating(view: View, sid: str) -> bool:
+    """Return whether any migration has locked the guest. Its target needs a lease to resume it."""
+    config = view.configs.get(Sid(sid))
+    return config is not None and config.is_migrating
 
 
 def is_in_progress(view: View, service: Service) -> bool:

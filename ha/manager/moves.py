@@ -48,10 +48,15 @@ def begin(case: ResourceContext, service: Service, verb: str, target: str, cause
 
 
 def restart_obstacle(case: ResourceContext, service: Service, verb: str = MIGRATE) -> str:
-    """Return why a move would shut the guest down and leave it off, or an empty string."""
-    is_live = verb == MIGRATE and case.sid.startswith("vm:")
-    why = "" if is_live or service.state is not State.started else start_order.endless_wait(case)
-    return why and f"its start would wait for {why}"
+    """Return why a move would leave the guest off, or one on its node that must follow it. Empty if it would not."""
+    for sid in case.placing.group(case.sid):
+        member = service if sid == case.sid else case.view.status.service_status.get(sid)
+        is_live = verb == MIGRATE and sid.startswith("vm:")
+        if is_live or member is None or (member.state, member.node) != (State.started, service.node):
+            continue
+        if why := start_order.endless_wait(case, sid):
+            return f"after its shutdown, {sid} would wait for {why}"
+    return ""
 
 
 def rule_conflict(

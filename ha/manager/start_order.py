@@ -59,9 +59,9 @@ def held_start(case: ResourceContext, service: Service) -> Service | None:
     return _waiting(case, service, since, holds, " for")
 
 
-def endless_wait(case: ResourceContext) -> str:
-    """Return what a start of the guest would wait for until an operator acts, or an empty string."""
-    for wait in case.view.rules.orders.waits.get(case.sid, ()):
+def endless_wait(case: ResourceContext, sid: Sid) -> str:
+    """Return what a start of `sid` would wait for until an operator acts, or an empty string."""
+    for wait in case.view.rules.orders.waits.get(sid, ()):
         hold = _by_rule(case, wait, int(case.now))
         first = case.view.status.service_status.get(wait.first)
         if hold is not None and hold.until == _NEVER and (not hold.is_on_its_way or (first and first.is_stuck)):

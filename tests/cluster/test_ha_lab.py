@@ -403,12 +403,14 @@ def damaged_status(node):
 
 
 @pytest.mark.parametrize("obstacle", [damaged_status, disarmed])
-def test_a_guest_is_not_stopped_for_a_restart_that_ha_cannot_do(lab, obstacle):
+def test_a_guest_is_not_stopped_or_paused_if_it_could_not_run_again(lab, obstacle):
     node = owner(lab, CONTAINER)
     target = next(one.name for one in lab.nodes if one.name != node.name)
+    vm_target = next(one.name for one in lab.nodes if one.name != owner(lab, VM).name)
+    moves = (f"ct migrate 101 {target} --restart", f"vm migrate 100 {vm_target}")
     before = [pid(lab, sid) for sid in SIDS]
     with obstacle(node) as cause:
-        for words in (f"ct migrate 101 {target} --restart", "ct reboot 101", "vm reboot 100"):
+        for words in (*moves, "ct reboot 101", "vm reboot 100"):
             result = node.run(["kvorum", *words.split()], is_checked=False)
             assert result.returncode != 0, result
             assert cause in result.stdout + result.stderr

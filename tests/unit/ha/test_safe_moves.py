@@ -11,7 +11,7 @@ from ha.failover_capacity import check_capacity
 from ha.manager import decide
 from ha.obstacles import obstacles_of, storage_facts
 from ha.rules import Affinity, NodeAffinity, ResourceAffinity, StartOrder
-from ha.status import IF_IDLE, Result, Service, State
+from ha.status import IF_IDLE, Disarm, DisarmState, Result, Service, State
 from ha.view import Command, Obstacles
 from kvorum.config import GuestConfig, SectionConfig
 
@@ -142,15 +142,15 @@ def test_obstacles_come_from_storage_cfg_and_node_reports():
 CT = "ct:110"
 
 
-def after_a_stopped_guest(sid, *rules, first=B, **options):
+def after_a_stopped_guest(sid, *rules, first=B, others=(), **options):
     """Return a cluster in which `sid` runs on n1, C is stopped, and B waits for C."""
     chain = StartOrder("chain", frozenset({B}), frozenset({C}), is_strict=True)
     order = StartOrder("order", frozenset({sid}), frozenset({first}), **{"is_strict": True, **options})
-    today = view({sid: N1, B: N2, C: N2}, chain, order, *rules)
+    today = view({sid: N1, B: N2, C: N2, **dict(others)}, chain, order, *rules)
     idle = Service(state=State.stopped, node=N2, uid="idle", incarnation=1, request=Request.stopped)
     waiting = Service(state=State.request_start, node=N2, uid="waits", incarnation=1, waits_for=(C,), is_stuck=True)
     running = msgspec.structs.replace(today.status.service_status[sid], running_since=900)
-    services = {sid: running, B: waiting, C: idle}
+    services = {**today.status.service_status, sid: running, B: waiting, C: idle}
     return replace(
         today,
         resources={**today.resources, C: Resource(C, Request.stopped)},
@@ -184,3 +184,28 @@ def test_a_guest_that_would_run_afterwards_moves_despite_its_start_order(sid, op
 def test_a_command_does_not_stop_a_guest_that_would_not_start_again(verb, sid, state):
     today = replace(after_a_stopped_guest(sid), commands=(Command("c", 1, f"{verb} {sid} n3"),))
     assert decide(today, 1000).status.answers["c"].state == state
+
+
+def with_a_vm_partner(node):
+    """Return a cluster in which A runs on `node` and must run with a container on n1 that would not start again."""
+    together = ResourceAffinity("together", frozenset({A, CT}), Affinity.positive)
+    return after_a_stopped_guest(CT, together, others={A: node})
+
+
+def test_a_vm_stays_with_a_container_that_cannot_move():
+    end = what_if.simulate_rounds(in_maintenance(with_a_vm_partner(N1)), 1000).end
+    assert {(end.configs[sid].node, end.status.service_status[sid].is_move_blocked) for sid in (A, CT)} == {(N1, True)}
+
+
+def test_a_vm_may_join_a_container_that_cannot_move():
+    end = what_if.simulate_rounds(with_a_vm_partner(N3), 1000).end
+    assert {end.configs[sid].node for sid in (A, CT)} == {N1}
+
+
+@pytest.mark.parametrize(("lock", "state"), [("migrate", DisarmState.disarming), ("backup", DisarmState.disarmed)])
+def test_disarming_waits_for_a_migration_that_ha_did_not_order(lock, state):
+    today = view({A: N1})
+    disarm = Disarm(mode="freeze", state=DisarmState.disarming, since=990, for_s=60)
+    configs = {A: replace(today.configs[A], lock=lock)}
+    today = replace(today, configs=configs, status=msgspec.structs.replace(today.status, disarm=disarm))
+    assert decide(today, 1000).status.disarm.state is state

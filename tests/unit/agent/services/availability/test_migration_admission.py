@@ -7,6 +7,7 @@ from ha.rules import Affinity, ResourceAffinity
 from kvorum.errors import Refused
 
 from unit.ha.test_failover_capacity import N1, N2, N3, A, B, view
+from unit.ha.test_safe_moves import with_a_vm_partner
 
 APART = view({A: N1, B: N2}, ResourceAffinity("apart", frozenset({A, B}), Affinity.negative))
 TOGETHER = view({A: N1, B: N1}, ResourceAffinity("together", frozenset({A, B}), Affinity.positive))
@@ -20,6 +21,7 @@ FULL = view({A: N1, B: N2}, sizes={A: 2, B: 3})
         (APART, True, "rule apart keeps them apart"),
         (TOGETHER, True, "kvorum ha migrate"),
         (FULL, True, "n2 .*memory"),
+        (with_a_vm_partner(N1), False, "ct:110 would wait"),
     ],
 )
 def test_refused(today, is_restart, cause):
