@@ -396,6 +396,12 @@ def test_maintenance_overrides_policy() -> None:
     assert _step(replace(view, status=drained, shutdown=None))[1].status.mode is Mode.maintenance
 
 
+@pytest.mark.parametrize(("lease", "mode"), [(LeaseState(), Mode.restart), (LATER, Mode.active)])
+def test_a_reboot_ends_only_with_a_new_lease(lease, mode):
+    written = LrmStatus(incarnation=3, session="before the reboot", mode=Mode.restart, tracked=(SID,))
+    assert _step(_view(State.freeze, lease=lease, written=written, registered=()))[1].status.mode is mode
+
+
 def test_frozen_guest_is_stopped_for_reboot_without_result() -> None:
     view = _view(State.freeze, runs=True, shutdown=REBOOT)
     _, steps = _step(view)
