@@ -4,10 +4,11 @@ import asyncio
 import contextlib
 import select
 import socket
+import subprocess
 import time
 from pathlib import Path
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, patch
 
 from agent.firewall import other_firewalls
 from agent.firewall.enforcer import Enforcer
@@ -15,11 +16,13 @@ from agent.firewall.nftables import guest_mark
 from agent.host import netfilter
 from agent.host.paths import Paths
 from kvorum.config import sdn
+from kvorum.firewall.macros import HELPERS
 
 from support.guest_fakes import FakeStore, fake_host
 from support.network_namespaces import inside, isolated, machine, sh
 
 ON, OPEN = "[OPTIONS]\nenable: 1\n", "[OPTIONS]\nenable: 1\npolicy_in: ACCEPT\n"
+FTP = f"{ON}[RULES]\nIN FTP(ACCEPT)\n"
 NODE, A, B, C = (f"10.77.0.{host}" for host in (1, 100, 101, 102))
 BRIDGING = Path("/proc/sys/net/bridge/bridge-nf-call-iptables")
 
@@ -223,21 +226,46 @@ async def another_firewall_is_reported_and_sysctls_return(node):
     sh("nft delete table ip filter")
 
 
+def kernel_has_helper(name):
+    """Ask with both protocols, so that a wrong entry in `HELPERS` does not pass for a missing helper."""
+    script = 'add table ip probe; add ct helper ip probe h { type "%s" protocol %s; }'
+    return any(
+        subprocess.run(["nft", "--check", script % (name, protocol)], capture_output=True, check=False).returncode == 0
+        for protocol in ("tcp", "udp")
+    )
+
+
+def ftp_data_connection():
+    with connection("b", "a", A, 21) as (_, server):
+        server.send(b"220 ready\r\n")
+        server.send(b"227 Entering Passive Mode (10,77,0,100,8,0)\r\n")
+        return verdict("b", "a", A, 2048)
+
+
+def problems(node):
+    return [(one.cause, one.is_warning) for one in node.compiled.problems]
+
+
 async def tracking_options_apply(node):
     timeout = Path("/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_established")
-
-    def data_connection():
-        with connection("b", "a", A, 21) as (_, server):
-            server.send(b"220 ready\r\n")
-            server.send(b"227 Entering Passive Mode (10,77,0,100,8,0)\r\n")
-            return verdict("b", "a", A, 2048)
-
-    rules, before = f"{ON}[RULES]\nIN FTP(ACCEPT)\n", timeout.read_text()
+    before = timeout.read_text()
     helpers = "amanda,ftp,irc,netbios-ns,pptp,sane,sip,snmp,tftp"
-    await node.load(a=rules, host=f"[OPTIONS]\nnf_conntrack_helpers: {helpers}\n{timeout.name}: 8000\n")
-    assert (data_connection(), timeout.read_text(), node.compiled.problems) == ("ACCEPT", "8000\n", [])
-    await node.load(a=rules)
-    assert (data_connection(), timeout.read_text()) == ("DROP", before)
+    # Debian's kernel has them all, but a container or a small VM may run on another.
+    missing = [(f"the kernel has no {one} helper", True) for one in helpers.split(",") if not kernel_has_helper(one)]
+    await node.load(a=FTP, host=f"[OPTIONS]\nnf_conntrack_helpers: {helpers}\n{timeout.name}: 8000\n")
+    assert (ftp_data_connection(), timeout.read_text(), problems(node)) == ("ACCEPT", "8000\n", missing)
+    await node.load(a=FTP)
+    assert (ftp_data_connection(), timeout.read_text()) == ("DROP", before)
+
+
+@isolated
+async def test_a_missing_helper_is_reported_and_the_other_rules_apply():
+    node = Node()
+    # No kernel tracks TFTP over TCP.
+    with patch.dict(HELPERS, tftp=("tcp", 69, "inet")):
+        await node.load(a=FTP, host="[OPTIONS]\nnf_conntrack_helpers: ftp,tftp\n")
+    assert problems(node) == [("the kernel has no tftp helper", True)]
+    assert (ftp_data_connection(), verdict("b", "a", A)) == ("ACCEPT", "DROP")
 
 
 async def connections_leave_and_arrive_with_their_guest(node):
