@@ -11,12 +11,13 @@ import msgspec
 from ha.config.resources import Resource
 from ha.configuration import FILES, load_configuration
 from ha.failover_capacity import CapacityReport, FailureScenario, check_capacity, regressions
+from ha.leases import is_fresh
 from ha.manager import moves
 from ha.manager.placing import RoundPlacement
 from ha.manager.resource_context import ResourceContext
 from ha.rules import compile_rules
 from ha.runtime.obstacle_cache import ObstacleCache
-from ha.status import Service, State
+from ha.status import Mode, Service, State
 from ha.view import View
 from kvorum.errors import InvalidInput, Refused
 from kvorum.ids import NodeName, Sid
@@ -81,15 +82,24 @@ def admit(snapshot: HaSnapshot, sid: Sid, *, is_forced: bool) -> Admission:
 
 
 def admit_migration(view: View, sid: Sid, target: NodeName, *, is_restart: bool, now: float) -> None:
-    """Raise Refused if HA would undo a running guest's migration, or would not start it on `target` after a shutdown."""
+    """Raise Refused if HA would undo a running guest's migration, or could not run it on `target`."""
     services = view.status.service_status
     resource = (view.resources or {}).get(sid)
     if resource is None or sid not in services:
         return
     case = ResourceContext(view, resource, now, RoundPlacement(view))
     why = moves.rule_conflict(view, services, sid, target) or moves.restart_obstacle(case, services[sid])
-    if why := why or (_unfit_for_start(case, target) if is_restart else ""):
+    if why := why or _unready(case, target) or (_unfit_for_start(case, target) if is_restart else ""):
         raise Refused(f"{sid} cannot migrate: {why}", remedy=f"see 'kvorum ha explain {sid}'")
+
+
+def _unready(case: ResourceContext, target: NodeName) -> str:
+    lease = case.lease(target)
+    if lease is None or not is_fresh(lease):
+        return f"{target} has no live lease"
+    if case.mode(target) in (Mode.restart, Mode.shutdown):
+        return f"{target} is shutting down"
+    return "" if case.placing.guards(target, case.sid) else f"{target} does not guard it yet"
 
 
 def _unfit_for_start(case: ResourceContext, target: NodeName) -> str:

@@ -129,6 +129,9 @@ async def prepare(context: TargetContext, guest: IncomingGuest) -> PreparedTarge
                 f"a guest with ID {guest.vmid} is already running on {host.node()}",
                 remedy="stop it there first",
             )
+        if guest.is_live:
+            # Without a lease, the keeper kills the incoming process, which may by then be the only copy.
+            await _wait_for_lease(host, file)
         return await _allocate_resources(context, file, guest, uses_replica=uses_replica)
 
 
@@ -340,15 +343,15 @@ def is_guest(arrival: IncomingMigration, file: GuestFile) -> bool:
 
 
 async def _wait_for_lease(context: OperationContext, file: GuestFile) -> None:
-    """Wait until the local HA keeper's lease covers the guest, which stays paused in the meantime."""
+    """Wait until the local HA keeper's lease covers the guest. Raises Fenced if it does not in time."""
     deadline = asyncio.get_running_loop().time() + LEASE_WAIT_S
     while True:
         try:
             await check_lease(context, file)
             return
-        except Fenced:
+        except Fenced as error:
             if asyncio.get_running_loop().time() > deadline:
-                raise
+                raise Fenced(f"{context.node()} cannot run {file.sid}: {error.message}", remedy=error.remedy) from error
         await asyncio.sleep(_LEASE_POLL_S)
 
 

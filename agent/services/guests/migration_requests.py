@@ -11,6 +11,7 @@ from agent.migration.settings import parse_storage_map
 from agent.migration.task import cancel_migrations, check_migration, plan_for
 from agent.services.guest_rpc import GuestRpcService, Rpc
 from agent.services.guest_runtime import GuestRuntime
+from agent.store.ha_status import wait_for_adoption
 from kvorum.config.options.datacenter import check_network
 from kvorum.ids import guest_resource, parse_guest_resource, parse_node_resource
 from kvorum.v1.guest_pb2 import MigrateGuestRequest
@@ -39,6 +40,7 @@ async def migration_spec(
     else:
         plan = await plan_for(runtime.host, file, spec)
     if plan.mode is not MigrationMode.offline and not by_ha and await runtime.host.is_ha_managed(file):
+        await wait_for_adoption(runtime.host.store, file.sid, spec.target)
         view = (await runtime.ha_snapshot()).view
         is_restart = plan.mode is MigrationMode.restart
         admit_migration(view, file.sid, spec.target, is_restart=is_restart, now=time.time())

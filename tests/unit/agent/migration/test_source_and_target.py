@@ -396,9 +396,26 @@ async def test_unmarked_copy_is_not_resumed_when_config_arrives(tmp_path: Path) 
     assert world.store.text(THERE) == SHARED and world.is_clean()
 
 
-async def test_adopted_copy_survives_agent_crash_before_resume(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def losing_the_lease(tmp_path):
+    """Return a world whose target loses its HA lease during the transfer."""
+    world = World(tmp_path, **{"ha/resources.cfg": "vm: 100\n\tstate started\n"})
+    lease = LeaseState(phase="live", valid_until_boottime=101.0, sids=("vm:100",))
+    world.arrivals.host.lease = lambda: LeaseState() if world.target.states else lease
+    return world
+
+
+async def test_a_target_without_a_lease_refuses_an_ha_guest_before_the_transfer(tmp_path, monkeypatch):
     monkeypatch.setattr("agent.migration.target.LEASE_WAIT_S", 0.0)
     world = World(tmp_path, **{"ha/resources.cfg": "vm: 100\n\tstate started\n"})
+    state, error = await run(world, tmp_path)
+    assert world.source.states[VMID] is RunState.running and not world.target.states
+    assert state is TaskState.failed and "n2 cannot run vm:100" in error
+    assert world.store.text(HERE) == SHARED and world.is_clean()
+
+
+async def test_adopted_copy_survives_agent_crash_before_resume(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("agent.migration.target.LEASE_WAIT_S", 0.0)
+    world = losing_the_lease(tmp_path)
     assert (await run(world, tmp_path))[0] is TaskState.failed
     await recover_incoming(world.arrivals)
     assert world.store.text(THERE) == SHARED, "marker removed"
@@ -451,7 +468,7 @@ async def test_fresh_start_clears_migration_marker(tmp_path: Path) -> None:
 
 async def test_ha_guest_resumes_only_under_covering_lease(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("agent.migration.target.LEASE_WAIT_S", 0.0)
-    world = World(tmp_path, **{"ha/resources.cfg": "vm: 100\n\tstate started\n"})
+    world = losing_the_lease(tmp_path)
     state, error = await run(world, tmp_path)
     assert state is TaskState.failed and "lease" in error
     assert THERE in world.store.entries and world.target.states[VMID] is RunState.paused
