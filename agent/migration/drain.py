@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import msgspec
 
@@ -12,7 +12,6 @@ from agent.guests.ha_wait import WAIT_S
 from agent.guests.inventory import GuestFile
 from agent.ha import commands
 from agent.ha.status import HaSnapshot
-from agent.hypervisors.driver import RunState
 from agent.store.ha_status import manager_status
 from agent.tasks import TaskHandle, TaskRunner, TaskState
 from agent.tasks.record import UndoStep
@@ -54,6 +53,8 @@ class DrainStep:
     target: str = ""
     mode: str = ""
     cause: str = ""
+    # A start order kept the HA guest off before the drain.
+    was_stuck: bool = False
 
 
 def unavailable_nodes(snapshot: HaSnapshot) -> dict[NodeName, str]:
@@ -100,7 +101,8 @@ class Drain:
             if (target := NodeName(step.target)) in nodes:
                 free[target] -= 0 if step.mode == MigrationMode.offline else memory
                 counts[target] += 1
-            steps.append(step)
+            service = view.status.service_status.get(file.sid)
+            steps.append(replace(step, was_stuck=service is not None and service.is_stuck))
         return steps
 
     async def _choose(self, view: View, file: GuestFile, nodes: dict[NodeName, str], full: set[NodeName]) -> DrainStep:
@@ -166,7 +168,6 @@ class Drain:
         """Wait for HA to move a guest, asking it to unless maintenance or an affinity rule already does."""
         store, sid, here = self.source.host.store, step.file.sid, step.file.node
         handle.log(f"guest {step.file.vmid}: waiting for HA")
-        was_running = (await self.source.host.observe(step.file)).state is not RunState.stopped
         command = ""
         while True:
             status = await manager_status(store)
@@ -174,7 +175,7 @@ class Drain:
             if service is None:
                 return _LEFT_HA
             if service.node != here:
-                return await self._wait_for_start(sid, here, was_running=was_running)
+                return await self._wait_for_start(sid, here, was_stuck=step.was_stuck)
             if answer is not None and answer.state in ("failed", "refused"):
                 return answer.cause
             if service.state in (*_IDLE, State.freeze) or (status.is_drained(here) and service.is_move_blocked):
@@ -185,11 +186,11 @@ class Drain:
                 command = (await commands.submit_command(store, commands.move_text("migrate", sid, step.target))).id
             await asyncio.sleep(POLL_S)
 
-    async def _wait_for_start(self, sid: str, source: NodeName, *, was_running: bool) -> str:
+    async def _wait_for_start(self, sid: str, source: NodeName, *, was_stuck: bool) -> str:
         """Wait for HA to run a guest that has left `source`. Return why it does not, or an empty string."""
         deadline = time.monotonic() + WAIT_S
         while service := (await manager_status(self.source.host.store)).service_status.get(sid):
-            if (result := start_result(service, source, was_running=was_running)) is not None:
+            if (result := start_result(service, source, was_stuck=was_stuck)) is not None:
                 return result
             if time.monotonic() > deadline:
                 return _not_running(service)
@@ -197,13 +198,13 @@ class Drain:
         return _LEFT_HA
 
 
-def start_result(service: Service, source: str, *, was_running: bool) -> str | None:
+def start_result(service: Service, source: str, *, was_stuck: bool) -> str | None:
     """Return why a guest that has left `source` does not run elsewhere, an empty string on success, or None to wait."""
     has_arrived_live = service.state is State.request_start and service.running_since
     if service.running or has_arrived_live or service.request != Request.started:
         return f"HA moved it back to {source}" if service.node == source else ""
     if service.is_stuck and not service.wait_until:
-        return _not_running(service) if was_running else ""
+        return "" if was_stuck else _not_running(service)
     return _not_running(service) if service.state in (State.error, State.freeze) else None
 
 

@@ -435,6 +435,31 @@ def test_a_guest_is_not_stopped_or_paused_if_it_could_not_run_again(lab, obstacl
     assert [pid(lab, sid) for sid in SIDS] == before
 
 
+def test_a_guest_does_not_move_to_a_node_without_a_lease(lab):
+    target = next(one for one in lab.nodes if one.name not in {owner(lab, sid).name for sid in SIDS})
+    node = owner(lab, VM)
+    before = [pid(lab, sid) for sid in SIDS]
+    with disarmed(node):
+        target.stop_unit("kvorum-keeper")
+    try:
+        until(lambda: all(is_started(lab, sid) for sid in SIDS), "the other nodes' leases")
+        for words in (f"vm migrate 100 {target.name}", f"ct migrate 101 {target.name} --restart"):
+            result = node.run(["kvorum", *words.split()], is_checked=False)
+            assert result.returncode != 0 and f"{target.name} has no live lease" in result.stderr, result
+    finally:
+        target.start_unit("kvorum-keeper")
+    assert [pid(lab, sid) for sid in SIDS] == before
+
+
+def test_a_guest_can_be_moved_right_after_ha_was_armed(lab):
+    node = owner(lab, VM)
+    boot, count = newest_beat(lab)
+    with disarmed(node):
+        pass
+    migrate(lab, next(one for one in lab.nodes if one.name != node.name))
+    goes_on(lab, boot, count + 4)
+
+
 @contextmanager
 def hook(node, phase, command):
     """Run a shell command in one phase of the container's life."""
@@ -541,6 +566,31 @@ def test_a_drain_ends_once_the_container_runs_again(lab):
     with hook(owner(lab, CONTAINER), "pre-start", "sleep 2"):
         drain_container(lab)
         assert container_pid(lab)
+
+
+def test_a_drain_fails_for_a_container_that_maintenance_has_stopped_and_a_rule_keeps_off(lab):
+    node = owner(lab, CONTAINER)
+    if owner(lab, VM).name == node.name:
+        migrate(lab, next(one for one in lab.nodes if one.name != node.name))
+    try:
+        with (
+            rule(node, f"start-order --resources {CONTAINER} --after {VM} --strict"),
+            hook(node, "post-stop", "until [ -e /run/drain-started ]; do sleep 0.1; done"),
+            client_of(node) as client,
+        ):
+            client.ha.set_maintenance(node.name, enabled=True)
+            until(lambda: not container_pid(lab), "the container's shutdown")
+            kvorum_ha(node, "stop", VM, "--timeout", "0")
+            task = client.drain.start(node.name, vmids=[101])
+            until(lambda: "waiting for HA" in node.run(["kvorum", "task", "log", task]).stdout, "the drain's start")
+            node.run(["touch", "/run/drain-started"])
+            with pytest.raises(KvorumError, match=r"does not run on .*rule obstacle"):
+                client.tasks.wait(task)
+    finally:
+        node.run(["touch", "/run/drain-started"])
+        kvorum_ha(node, "set", VM, "--state", "started")
+        kvorum_ha(node, "set", CONTAINER, "--no-failback")
+        kvorum_ha(node, "maintenance", "disable", node.name)
 
 
 @pytest.mark.soak

@@ -14,18 +14,18 @@ STUCK = entry(State.request_start, is_stuck=True)
 
 
 @pytest.mark.parametrize(
-    ("service", "was_running", "result"),
+    ("service", "was_stuck", "result"),
     [
-        (entry(State.started, running=1), True, ""),
-        (entry(State.started), True, None),
-        (entry(State.started, "n1", running=1), True, "HA moved it back to n1"),
-        (entry(State.error), True, "it does not run on n2: why"),
-        (entry(State.stopped, request="stopped"), True, ""),
-        (entry(State.request_start, is_stuck=True, running_since=900), True, ""),
-        (entry(State.request_start, is_stuck=True, wait_until=1300), True, None),
-        (STUCK, True, "it does not run on n2: why"),
-        (STUCK, False, ""),
+        (entry(State.started, running=1), False, ""),
+        (entry(State.started), False, None),
+        (entry(State.started, "n1", running=1), False, "HA moved it back to n1"),
+        (entry(State.error), False, "it does not run on n2: why"),
+        (entry(State.stopped, request="stopped"), False, ""),
+        (entry(State.request_start, is_stuck=True, running_since=900), False, ""),
+        (entry(State.request_start, is_stuck=True, wait_until=1300), False, None),
+        (STUCK, False, "it does not run on n2: why"),
+        (STUCK, True, ""),
     ],
 )
-def test_start_result(service, was_running, result):
-    assert start_result(service, "n1", was_running=was_running) == result
+def test_start_result(service, was_stuck, result):
+    assert start_result(service, "n1", was_stuck=was_stuck) == result
