@@ -343,8 +343,9 @@ def _status(memory: LrmState, view: LocalView, mine: Mapping[str, Service], mode
     if not is_live:
         # A guest added after the lease expired may still be running, even if the lease is fenced.
         acknowledged &= set(view.written.tracked)
-    if wanted and not is_live and view.shutdown is None and view.written.mode is Mode.restart:
-        # The lease from before the reboot has expired, so the manager would fence an active node.
+    needs_lease = bool(wanted) or view.status.is_disarmed
+    if needs_lease and not is_live and view.shutdown is None and view.written.mode is Mode.restart:
+        # The lease from before the reboot has expired, so the manager would fence an active node, now or once armed.
         mode = Mode.restart
     uids = {order.uid for order in mine.values()}
     kept = {uid: result for uid, result in view.written.results.items() if uid in uids}

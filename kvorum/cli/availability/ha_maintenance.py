@@ -186,7 +186,9 @@ def disarm(session: Session, for_text: str, mode: str, wait: bool, timeout_s: fl
         if state.disarm.cause != seen:
             seen = state.disarm.cause
             click.echo(f"{state.disarm.state}: {seen}", err=True)
-        if state.disarm.state == "disarmed" and all(node.lease_age_seconds < 0 for node in state.nodes):
+        # A node that is down cannot release its lease, which expires instead.
+        is_free = all(node.lease_age_seconds < 0 or node.fence_in_seconds == 0 for node in state.nodes)
+        if state.disarm.state == "disarmed" and is_free:
             click.echo(f"HA is disarmed and re-arms in {format_seconds(state.disarm.arms_in_seconds)}")
             return
         if time.monotonic() > deadline or not state.HasField("disarm"):

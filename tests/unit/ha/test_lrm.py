@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 
+import msgspec
 import pytest
 
 from ha.config.options import Options, ShutdownPolicy
@@ -400,6 +401,13 @@ def test_maintenance_overrides_policy() -> None:
 def test_a_reboot_ends_only_with_a_new_lease(lease, mode):
     written = LrmStatus(incarnation=3, session="before the reboot", mode=Mode.restart, tracked=(SID,))
     assert _step(_view(State.freeze, lease=lease, written=written, registered=()))[1].status.mode is mode
+
+
+@pytest.mark.parametrize(("before", "mode"), [(Mode.restart, Mode.restart), (Mode.active, Mode.disarm)])
+def test_a_reboot_does_not_end_while_ha_is_disarmed(before, mode):
+    view = _view(State.freeze, lease=LeaseState(), written=LrmStatus(session="earlier", mode=before), registered=())
+    view = replace(view, status=msgspec.structs.replace(view.status, disarm=DISARMED))
+    assert _step(view)[1].status.mode is mode
 
 
 def test_frozen_guest_is_stopped_for_reboot_without_result() -> None:

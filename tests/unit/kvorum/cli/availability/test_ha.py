@@ -360,6 +360,15 @@ def test_disarming_waits_until_no_lease_is_held() -> None:
     assert "HA is disarmed and re-arms in 59 s" in result.stdout
 
 
+@pytest.mark.parametrize(("fence_in_s", "is_done"), [(0, True), (4, False), (-1, False)], ids=["down", "late", "slot"])
+def test_disarming_does_not_wait_for_an_expired_lease(fence_in_s, is_done):
+    state = state_of(disarm=pb.HaDisarm(mode="freeze", state="disarmed", arms_in_seconds=59))
+    state.nodes[0].lease_age_seconds = 14
+    state.nodes[0].fence_in_seconds = fence_in_s
+    result = run(FakeApi(disarm=command("done"), status=state), "disarm", "--for", "1m", "--timeout", "0")
+    assert (result.exit_code == 0, isinstance(result.exception, Timeout)) == (is_done, not is_done)
+
+
 @pytest.mark.parametrize(("text", "seconds"), [("30m", 1800), ("2h", 7200), ("90s", 90), ("1d", 86400), ("45", 45)])
 def test_durations_accept_unit_suffixes(text: str, seconds: int) -> None:
     assert parse_time(text, field="--for") == seconds
