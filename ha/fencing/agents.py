@@ -141,10 +141,11 @@ async def _run(call: AgentCall, action: str) -> _AgentExit:
         async with asyncio.timeout(CALL_S):
             output, _ = await process.communicate(agent_input(parameters_of(call), action))
     except TimeoutError:
+        await _kill(process)
         return _AgentExit(124, f"{call.agent} timed out after {CALL_S:g} s")
-    finally:
-        if process.returncode is None:
-            await _kill(process)
+    except BaseException:
+        await _kill(process)
+        raise
     assert process.returncode is not None
     text = output.decode(errors="replace")
     if action == "status" and process.returncode == _OFF and not reports_off(text):
@@ -155,7 +156,7 @@ async def _run(call: AgentCall, action: str) -> _AgentExit:
 
 
 async def _kill(process: asyncio.subprocess.Process) -> None:
-    """Kill the agent's process group, including children that hold its output open.
+    """Kill the agent's process group. A child may hold the output open after the agent itself has exited.
 
     The wait is bounded: a process stuck in disk I/O may never exit, and would block all further attempts to fence the
     node.

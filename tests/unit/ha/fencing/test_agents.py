@@ -1,5 +1,6 @@
 """Run Debian's real fence agents against a file-backed power switch and an IPMI simulator."""
 
+import asyncio
 import os
 import subprocess
 import time
@@ -50,10 +51,11 @@ async def test_hung_agent_is_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     assert "timed out after 0.5 s" in outcome.cause
 
 
-async def test_timeout_kills_agent_children(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("last_line", ["wait", "exit 1"])
+async def test_timeout_kills_agent_children(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, last_line: str) -> None:
     """A surviving child holds the output pipe open, blocking retries, and may act late."""
     program, pid = tmp_path / "fence_slow", tmp_path / "pid"
-    program.write_text(f"#!/bin/sh\nsleep 20 &\necho $! >{pid}\nwait\n")
+    program.write_text(f"#!/bin/sh\ncat >/dev/null\nsleep 20 &\necho $! >{pid}\n{last_line}\n")
     program.chmod(0o755)
     monkeypatch.setattr(agents.shutil, "which", lambda *_, **__: str(program))
     monkeypatch.setattr(agents, "CALL_S", 0.5)
@@ -61,8 +63,10 @@ async def test_timeout_kills_agent_children(tmp_path: Path, monkeypatch: pytest.
     outcome = await self_test(FenceMethod("slow", (AgentCall("fence_slow", {}),)), timeout_s=5.0)
     assert "timed out after 0.5 s" in outcome.cause
     assert time.monotonic() - began < 10
-    stat = read_stat(int(pid.read_text()))
-    assert stat is None or stat[0] == "Z"
+    # A killed process closes the pipe a moment before it becomes a zombie. One that was not killed sleeps for 20 s.
+    while (stat := read_stat(int(pid.read_text()))) and stat[0] != "Z":
+        assert time.monotonic() - began < 10, "the child was not killed"
+        await asyncio.sleep(0.01)
 
 
 async def test_missing_agent_is_reported() -> None:
