@@ -1,9 +1,12 @@
-"""Fencing grace period after a cluster-wide loss of quorum. No I/O, but keeps state between rounds.
+"""Fencing grace period after a loss of quorum or disarming. No I/O, but keeps state between rounds.
 
 No lease can be renewed without quorum, so the first leader afterwards would fence healthy nodes that are about to
 renew. An outage is detected when the local replica lacked quorum and no lease was fresh. Fencing is then suspended for
 the longest `pause_after_s` of any holder; delaying a fence is always safe. An ordinary leader failure causes no delay,
 since the other leases are still fresh.
+
+Arming HA starts the same grace period. A node that was reset could not release its lease, and takes no new one while HA
+is disarmed.
 
 A replica also cannot know the age of a lease that it loads at startup, from a snapshot or while catching up. After a
 power failure or a store restart, such leases look fresh even if their holders are down. A lease is therefore
@@ -23,6 +26,7 @@ class QuorumGrace:
 
     _is_cut: bool = True
     _was_silent: bool = False
+    _was_disarmed: bool = False
     _until: float = 0.0
     # The current term, and each member's incarnation and renewal count when first seen in it.
     _term: int = -1
@@ -53,6 +57,9 @@ class QuorumGrace:
         """
         if term != self._term:
             self._term, self._found = term, {}
+        elif self._was_disarmed and not view.status.is_disarmed:
+            self._until = now + _longest_s([node.lease for node in view.nodes.values() if node.lease is not None])
+        self._was_disarmed = view.status.is_disarmed
         nodes = {name: self._proven(node) for name, node in view.nodes.items()}
         if self.is_excusing(now):
             nodes = {name: _excused(node) for name, node in nodes.items()}

@@ -23,6 +23,7 @@ from ha.fencing.guarantees import written_storages
 from ha.fencing.plan import FenceCandidate
 from ha.keeper.processes import GuardedGuest, GuestProcess, IncompleteScan, exiting_processes, scan
 from ha.leases import DEFAULT, LONGEST_TAKEOVER_S, Lease, LeaseTimeouts, Profile, SlotObservation
+from ha.manager.release import has_released
 from ha.placement.scoring import Demand, Usage
 from ha.rules import RULES_CFG, CompiledRules, RuleCache, StartGraph
 from ha.slot.eligibility import SlotConfig
@@ -31,6 +32,7 @@ from ha.status import (
     MANAGER_STATUS,
     LrmStatus,
     ManagerStatus,
+    Mode,
     State,
     lrm_status_path,
     parse_lrm_status,
@@ -289,14 +291,20 @@ def fence_candidates(view: View, living: Collection[str] = ()) -> Mapping[str, F
     """Return the nodes that own active guests and could be fenced. Empty while HA is disarmed.
 
     Members in `living` are excluded: other nodes see their slot writes, so this node's storage access may be at fault.
+    So are nodes that reboot with frozen guests or have released them all, because nothing would switch them on again.
     """
     if view.status.disarm is not None:
         return {}
-    holders = {service.node for service in view.status.service_status.values() if service.state is not State.stopped}
+    holders: set[str] = set()
+    for sid, service in view.status.service_status.items():
+        if service.node in holders or service.state is State.stopped:
+            continue
+        if not has_released(view.nodes.get(NodeName(service.node)), sid, service):
+            holders.add(service.node)
     return {
         name: FenceCandidate(name, node.uid, node.lease)
         for name, node in view.nodes.items()
-        if node.lease is not None and name in holders and node.uid not in living
+        if node.lease is not None and name in holders and node.lrm.mode is not Mode.restart and node.uid not in living
     }
 
 

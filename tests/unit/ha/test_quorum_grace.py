@@ -5,7 +5,7 @@ from dataclasses import replace
 from ha.config.options import Options
 from ha.leases import NORMAL, Lease, may_fence
 from ha.quorum_grace import QuorumGrace
-from ha.status import ManagerStatus
+from ha.status import Disarm, DisarmState, ManagerStatus
 from ha.view import Node, View
 from kvorum.ids import NodeName, NodeUid
 
@@ -16,7 +16,7 @@ def _lease(age_s: float, *, is_fenced: bool = False) -> Lease:
     return Lease(3, 9, is_fenced, age_s, NORMAL.terms)
 
 
-def _excused(outage: QuorumGrace, lease: Lease, now: float, *, term: int = 1) -> Lease:
+def _excused(outage: QuorumGrace, lease: Lease, now: float, *, term: int = 1, disarm: Disarm | None = None) -> Lease:
     node = Node(NodeName("n2"), NodeUid("u2"), lease)
     view = View(
         is_leader=True,
@@ -25,7 +25,7 @@ def _excused(outage: QuorumGrace, lease: Lease, now: float, *, term: int = 1) ->
         nodes={node.name: node},
         resources={},
         configs={},
-        status=ManagerStatus(),
+        status=ManagerStatus(disarm=disarm),
         status_version=0,
         options=Options(),
     )
@@ -46,6 +46,15 @@ def test_nodes_get_time_to_renew_after_outage() -> None:
     # One node renewed before this replica saw the quorum.
     outage.look([_lease(0.1), _lease(OLD_S)], is_quorate=True, now=30.0)
     assert not _may_fence(outage, _lease(OLD_S), 30.1)
+    assert not _may_fence(outage, _lease(OLD_S), 30.0 + NORMAL.pause_after_s - 0.1)
+    assert _may_fence(outage, _lease(OLD_S), 30.0 + NORMAL.pause_after_s), "a dead node is then fenced"
+
+
+def test_nodes_get_time_to_acquire_a_lease_after_arming() -> None:
+    outage = QuorumGrace()
+    disarm = Disarm(mode="freeze", state=DisarmState.disarmed, since=0, for_s=600)
+    _excused(outage, _lease(OLD_S), 0.0, disarm=disarm)
+    assert not _may_fence(outage, _lease(OLD_S), 30.0)
     assert not _may_fence(outage, _lease(OLD_S), 30.0 + NORMAL.pause_after_s - 0.1)
     assert _may_fence(outage, _lease(OLD_S), 30.0 + NORMAL.pause_after_s), "a dead node is then fenced"
 
