@@ -237,7 +237,7 @@ class ResourceContext(msgspec.Struct, frozen=True):
             waits_for=(),
             wait_since=0,
             wait_until=0,
-            is_stuck=False,
+            is_stuck=service.is_stuck and state is State.relocate,
             is_new=False,
             batch=service.batch if state in _STARTS else "",
         )
@@ -272,7 +272,8 @@ class ResourceContext(msgspec.Struct, frozen=True):
         )
 
     def explain(self, service: Service, cause: str, *remedies: Remedy) -> Service:
-        return msgspec.structs.replace(service, cause=cause, remedies=remedies, is_stuck=False)
+        is_stuck = service.is_stuck and service.state is State.relocate
+        return msgspec.structs.replace(service, cause=cause, remedies=remedies, is_stuck=is_stuck)
 
     # Transitions shared by several states
 
