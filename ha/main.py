@@ -1,8 +1,8 @@
 """kvorum-ha: the HA manager (active on the Raft leader) and this node's local resource manager.
 
 The daemon waits for cluster membership and runs until SIGTERM. Stopping it does not affect guests: the keeper
-continues, and the next instance reads its state from the store. During a host shutdown it first migrates, stops or
-freezes guests according to the shutdown policy, within the unit's TimeoutStopSec.
+continues, the node gets no new guests, and the next instance reads its state from the store. During a host shutdown it
+first migrates, stops or freezes guests according to the shutdown policy, within the unit's TimeoutStopSec.
 """
 
 import asyncio
@@ -65,6 +65,7 @@ async def serve() -> None:
         await asyncio.wait({work, shutting}, return_when=asyncio.FIRST_COMPLETED)
         if not shutting.cancel():
             shutting.result()
+    current.is_stopping = True
     work.cancel()
     with contextlib.suppress(asyncio.CancelledError):
         await work
@@ -73,6 +74,7 @@ async def serve() -> None:
 @dataclass(slots=True)
 class Current:
     rounds: "HaLoop | None" = None
+    is_stopping: bool = False
 
 
 async def _work(current: Current) -> None:
@@ -95,10 +97,13 @@ async def _work(current: Current) -> None:
                 try:
                     await _until_changed(identity, rounds)
                 finally:
+                    loop = current.rounds
                     current.rounds = None
                     rounds.cancel()
                     with contextlib.suppress(asyncio.CancelledError):
                         await rounds
+                    if current.is_stopping:
+                        await loop.report_stop()
         finally:
             await executor.close()
         log.info("this node has left its cluster")

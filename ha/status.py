@@ -47,6 +47,8 @@ CONFIG_RETURNED = 2
 # Last element of a relocation's `cmd` that moves the guest only if it is not running.
 IF_IDLE = "if-idle"
 
+_STOPPED = "stopped"
+
 
 class NodeState(StrEnum):
     online = "online"
@@ -140,6 +142,7 @@ class Service(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     wait_since: int = 0
     wait_until: int = 0
     # A dependency will not start automatically. An operator must start it or relax the rule.
+    # A relocation keeps the flag, so that a drain can tell that the guest was off before.
     is_stuck: bool = False
     # Newly added to HA and awaiting initial placement (`ha-rebalance-on-start`).
     is_new: bool = False
@@ -239,6 +242,14 @@ class LrmStatus(msgspec.Struct, frozen=True, kw_only=True):
     session: str = ""
     # Member UUID of the writer, so that a later node with the same name does not inherit this status.
     uid: str = ""
+
+    @property
+    def is_stopped(self) -> bool:
+        return self.state == _STOPPED
+
+    def stopped(self) -> "LrmStatus":
+        """Return the status that a stopping LRM leaves. Without an incarnation, managers of any release give it no guests."""
+        return msgspec.structs.replace(self, state=_STOPPED, incarnation=0)
 
 
 def parse_manager_status(content: bytes) -> ManagerStatus:

@@ -94,11 +94,11 @@ def admit_migration(view: View, sid: Sid, target: NodeName, *, is_restart: bool,
 
 
 def _unready(case: ResourceContext, target: NodeName) -> str:
-    lease = case.lease(target)
-    if lease is None or not is_fresh(lease):
+    node = case.node(target)
+    if node is None or node.lease is None or not is_fresh(node.lease):
         return f"{target} has no live lease"
-    if case.mode(target) in (Mode.restart, Mode.shutdown):
-        return f"{target} is shutting down"
+    if node.lrm.is_stopped or case.mode(target) in (Mode.restart, Mode.shutdown):
+        return f"{target} {case.placing.unready(target)}"
     return "" if case.placing.guards(target, case.sid) else f"{target} does not guard it yet"
 
 

@@ -15,6 +15,7 @@ from agent.guests.inventory import GuestFile
 from agent.guests.power import reboot_continuation, start_now
 from agent.hypervisors.driver import RunState
 from agent.replication.migration import ReplicatedMove
+from agent.store.ha_status import require_staying_up
 from agent.tasks import TaskHandle
 from agent.tasks.outage import SHORT_OUTAGE_S, retrying
 from kvorum.errors import KvorumError, NotFound, Timeout
@@ -85,6 +86,8 @@ async def move_stopped(
             await sender.finish()
         if replica is not None:
             await replica.send_final()
+        if is_restart and starter is None:
+            await require_staying_up(host.store, spec.target, file.sid)
         handle.progress(0.9, f"move {file.path} to {spec.target}")
         await irreversibly(move_config(context, file, spec.target, migration_id=prepared.migration_id))
     except KvorumError:

@@ -4,7 +4,16 @@ import asyncio
 import time
 
 from agent.store.reader import GuestStore
-from ha.status import MANAGER_STATUS, ManagerStatus, State, lrm_status_path, parse_lrm_status, parse_manager_status
+from ha.status import (
+    MANAGER_STATUS,
+    LrmStatus,
+    ManagerStatus,
+    Mode,
+    State,
+    lrm_status_path,
+    parse_lrm_status,
+    parse_manager_status,
+)
 from kvorum.errors import ConfigError, NotFound, Refused
 
 # HA adopts a resource in about a second. With the wait for a command's answer, this fits in the client's timeout.
@@ -35,6 +44,12 @@ async def require_restart(store: GuestStore, sid: str) -> None:
         raise Refused(f"HA is disarmed, so {sid} could not run again", remedy="run 'kvorum ha arm' first")
 
 
+async def require_staying_up(store: GuestStore, node: str, sid: str) -> None:
+    """Raise Refused if `node` is shutting down, so that the guest would stay off there."""
+    if (await _lrm_status(store, node)).mode in (Mode.restart, Mode.shutdown):
+        raise Refused(f"{sid} cannot migrate: {node} is shutting down", remedy="choose another node")
+
+
 async def wait_for_adoption(store: GuestStore, sid: str, target: str = "") -> None:
     """Wait briefly until the manager knows a resource that was just added, and could move it to `target`, if given.
 
@@ -58,8 +73,13 @@ async def _is_adopting(store: GuestStore, sid: str, target: str) -> bool:
 
 
 async def _guards(store: GuestStore, node: str, sid: str) -> bool:
+    status = await _lrm_status(store, node)
+    return sid in status.tracked and not status.is_stopped
+
+
+async def _lrm_status(store: GuestStore, node: str) -> LrmStatus:
     path = lrm_status_path(node)
     try:
-        return sid in parse_lrm_status((await store.get(path)).content, path).tracked
+        return parse_lrm_status((await store.get(path)).content, path)
     except (NotFound, ConfigError):
-        return False
+        return LrmStatus()

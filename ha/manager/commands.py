@@ -167,6 +167,8 @@ class CommandProcessor:
             raise CommandRejected(f"{target} is being fenced")
         if node.lease is None or not is_fresh(node.lease):
             raise CommandRejected(f"{target} is not online: it has no live lease")
+        if node.lrm.is_stopped or self.placing.mode(target) in (Mode.restart, Mode.shutdown):
+            raise CommandRejected(f"{target} {self.placing.unready(node.name)}")
         if self.placing.mode(target) is not Mode.active:
             raise CommandRejected(f"{target} accepts no guests: it is in {self.placing.mode(target)} mode")
         if node.unregistered_by:

@@ -115,7 +115,7 @@ class RoundPlacement:
         found: dict[str, dict[NodeName, str]] = {}
         complete: frozenset[str] | None = None
         for name in self._view.nodes:
-            if self._unready(name) or (guarded := self._guarded(name)) is complete:
+            if self.unready(name) or (guarded := self._guarded(name)) is complete:
                 continue
             missing = every - guarded
             complete = complete if missing else guarded
@@ -218,7 +218,7 @@ class RoundPlacement:
                 uses[config.node] = uses.get(config.node, ZERO_USAGE) + config.demand.most
         nodes = {
             name: NodeFacts(
-                unready=self._unready(name),
+                unready=self.unready(name),
                 capacity=node.capacity,
                 other_guests=others.get(name, 0),
                 other_use=uses.get(name, ZERO_USAGE),
@@ -270,11 +270,13 @@ class RoundPlacement:
         result = node.lrm.results.get(service.uid) if node is not None else None
         return result is None or result.state != State.request_start or result.exit_code != 0
 
-    def _unready(self, name: NodeName) -> str:
+    def unready(self, name: NodeName) -> str:
         """Return why the node accepts no guests, as a phrase to follow its name. Empty if it does."""
         node = self._view.nodes[name]
         if node.lease is None or not is_fresh(node.lease):
             return "has no live lease"
+        if node.lrm.is_stopped:
+            return "accepts no guests: its kvorum-ha is stopped"
         if node.lrm.incarnation != node.lease.incarnation:
             return "has not confirmed its new lease yet"
         if node.unregistered_by:

@@ -24,7 +24,7 @@ from ha.lease_state import boottime
 from ha.placement.balance import BalanceHistory
 from ha.quorum_grace import QuorumGrace
 from ha.slot.monitor import SlotMonitor
-from ha.status import MANAGER_STATUS, LrmStatus, ManagerStatus, lrm_status_path, render
+from ha.status import MANAGER_STATUS, LrmStatus, ManagerStatus, lrm_status_path, parse_lrm_status, render
 from ha.view import parse_config_path
 from kvorum.errors import AlreadyExists, ConfigError, KvorumError, Refused, StaleVersion
 from kvorum.node import Identity
@@ -63,6 +63,7 @@ ROUND_S = 0.5
 # Debounce delay, so that one round handles a burst of changes.
 DEBOUNCE_S = 0.02
 RETRY_S = 1.0
+REPORT_STOP_S = 3.0
 # How long a round waits for the LRM step before leaving it to finish in the background.
 LOCAL_S = 0.5
 # A process scan that takes longer than this is discarded as stale.
@@ -175,6 +176,20 @@ class HaLoop:
                 "guest will start when this host returns, or elsewhere once it is fenced",
                 sid,
             )
+
+    async def report_stop(self) -> None:
+        """Tell the manager that this node executes no more orders, although its keeper renews the lease. Call after `run`."""
+        if self._shutdown is not None or self._identity.witness:
+            return
+        path = lrm_status_path(self._identity.name)
+        try:
+            async with asyncio.timeout(REPORT_STOP_S):
+                file = await self._store.get(path)
+                status = parse_lrm_status(file.content, path)
+                if status.tracked:
+                    await self._store.write(path, render(status.stopped()), expected_version=file.version, author="ha")
+        except (KvorumError, TimeoutError) as error:
+            log.warning("cannot report the stop, so HA may still place guests here: %s", str(error) or "timed out")
 
     async def _settle(self) -> None:
         """Block actions and results for each guest that a previous daemon session is still starting.

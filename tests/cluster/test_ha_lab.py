@@ -12,6 +12,7 @@ from contextlib import contextmanager
 
 import pytest
 
+from ha.leases import FAST
 from kvorum.errors import KvorumError, NotFound
 from kvorum.v1 import guest_pb2, ha_pb2
 from lab.cluster import Lab
@@ -332,18 +333,41 @@ def test_migrate_command_moves_guest_live_and_reports_result(lab: Lab, watch: Do
     assert (refused["state"], "already" in refused["cause"]) == ("refused", True)
 
 
+def announce_reboot(node):
+    # The lab has no systemd to report a shutdown. This stub disappears with the node's mounts.
+    node.run(["mount", "-t", "tmpfs", "none", "/usr/local/sbin"])
+    systemctl = node.path("/usr/local/sbin/systemctl")
+    systemctl.write_text("#!/bin/sh\necho 1 reboot.target start waiting\n")
+    systemctl.chmod(0o755)
+
+
+def set_shutdown_policy(node, policy):
+    script = 'touch "$0" && sed -i /^ha:/d "$0" && echo "ha: shutdown_policy=$1" >>"$0"'
+    node.run(["sh", "-c", script, "/etc/kvorum/datacenter.cfg", policy])
+
+
+def wait_for_mode(lab, node, mode):
+    path = f"/etc/kvorum/nodes/{node.name}/lrm_status"
+    until(lambda: json.loads(manager(lab).run(["cat", path]).stdout)["mode"] == mode, f"mode {mode}")
+
+
+def owner_other_than_manager(lab, sid):
+    """Move the guest off the manager's node, if it is there, and return its node."""
+    node = manager(lab)
+    if owner(lab, sid).name == node.name:
+        kvorum_ha(node, "migrate", sid, next(one.name for one in lab.nodes if one.name != node.name))
+        until(lambda: is_started(lab, sid), "its start")
+    return owner(lab, sid)
+
+
 def test_reboot_with_migrate_policy_does_not_interrupt_vm(lab: Lab, watch: DoubleRunDetector) -> None:
     node = owner(lab, VM)
     other = next(one for one in lab.nodes if one.name != node.name)
     # The lab restarts kvorum-ha when it exits, which would fail the guests back before the power cut.
     for sid in SIDS:
         kvorum_ha(node, "set", sid, "--no-failback")
-    node.run(["sh", "-c", "echo 'ha: shutdown_policy=migrate' >>/etc/kvorum/datacenter.cfg"])
-    # The lab has no systemd to report a shutdown. This stub disappears with the node's mounts.
-    node.run(["mount", "-t", "tmpfs", "none", "/usr/local/sbin"])
-    systemctl = node.path("/usr/local/sbin/systemctl")
-    systemctl.write_text("#!/bin/sh\necho 1 reboot.target start waiting\n")
-    systemctl.chmod(0o755)
+    set_shutdown_policy(node, "migrate")
+    announce_reboot(node)
     boot, count = newest_beat(lab)
     starts = node.unit("kvorum-ha")["starts"]
     node.kill_unit("kvorum-ha", signal.SIGTERM)
@@ -458,6 +482,22 @@ def test_a_guest_can_be_moved_right_after_ha_was_armed(lab):
         pass
     migrate(lab, next(one for one in lab.nodes if one.name != node.name))
     goes_on(lab, boot, count + 4)
+
+
+def test_a_node_whose_ha_daemon_is_stopped_gets_no_guests(lab, watch):
+    node = owner(lab, CONTAINER)
+    target = next(one for one in lab.nodes if one.name not in (node.name, manager(lab).name))
+    before = pid(lab, CONTAINER)
+    target.stop_unit("kvorum-ha")
+    try:
+        for words in (f"ha migrate {CONTAINER} {target.name}", f"ct migrate 101 {target.name} --restart"):
+            result = node.run(["kvorum", *words.split()], is_checked=False)
+            assert result.returncode != 0 and "its kvorum-ha is stopped" in result.stderr, result
+    finally:
+        target.start_unit("kvorum-ha")
+    assert pid(lab, CONTAINER) == before
+    node.run(["kvorum", "ct", "migrate", "101", target.name, "--restart"], timeout_s=120.0)
+    assert watch.where(CONTAINER) == {target.name}
 
 
 @contextmanager
@@ -593,6 +633,52 @@ def test_a_drain_fails_for_a_container_that_maintenance_has_stopped_and_a_rule_k
         kvorum_ha(node, "maintenance", "disable", node.name)
 
 
+def test_a_drain_moves_a_container_that_a_rule_already_kept_off(lab):
+    node = owner_other_than_manager(lab, CONTAINER)
+    for sid in SIDS:
+        kvorum_ha(node, "stop", sid, "--timeout", "0")
+    try:
+        with rule(node, f"start-order --resources {CONTAINER} --after {VM} --strict"), client_of(node) as client:
+            kvorum_ha(node, "set", CONTAINER, "--state", "started", "--no-failback")
+            until(lambda: "rule obstacle" in resource(lab, CONTAINER).cause, "the container's wait")
+            # This keeps the move in progress until the drain has made its plan.
+            node.kill_unit("kvorum-ha", signal.SIGSTOP)
+            client.ha.set_maintenance(node.name, enabled=True)
+            task = client.drain.start(node.name, vmids=[101])
+            until(lambda: "waiting for HA" in node.run(["kvorum", "task", "log", task]).stdout, "the drain's start")
+            node.kill_unit("kvorum-ha", signal.SIGCONT)
+            client.tasks.wait(task)
+    finally:
+        node.kill_unit("kvorum-ha", signal.SIGCONT)
+        kvorum_ha(node, "set", VM, "--state", "started")
+        kvorum_ha(node, "maintenance", "disable", node.name)
+    assert owner(lab, CONTAINER).name != node.name
+
+
+def test_a_container_stays_if_its_target_reboots_during_its_shutdown(lab):
+    node = owner(lab, CONTAINER)
+    target = next(one for one in lab.nodes if one.name not in (node.name, manager(lab).name))
+    set_shutdown_policy(target, "freeze")
+    with (
+        hook(node, "post-stop", "until [ -e /run/target-is-down ]; do sleep 0.1; done"),
+        client_of(node) as client,
+    ):
+        task = client.guests.migrate(101, target.name, restart=True)
+        until(lambda: not container_pid(lab), "the container's shutdown")
+        announce_reboot(target)
+        target.stop_unit("kvorum-ha")
+        node.run(["touch", "/run/target-is-down"])
+        try:
+            with pytest.raises(KvorumError, match=f"{target.name} is shutting down"):
+                client.tasks.wait(task, timeout_s=60)
+        finally:
+            target.kill()
+            target.start()
+    wait_for_mode(lab, target, "active")
+    until(lambda: container_pid(lab), "the container's start")
+    assert owner(lab, CONTAINER).name == node.name
+
+
 @pytest.mark.soak
 def test_a_drain_fails_if_ha_cannot_start_the_container(lab):
     with hook(owner(lab, CONTAINER), "pre-start", "false"), pytest.raises(KvorumError, match="pre-start"):
@@ -606,6 +692,52 @@ def test_a_restart_fails_if_ha_cannot_start_the_guest(lab, verb):
         result = restart_container(lab, verb)
     assert result.returncode != 0, result
     assert "pre-start" in result.stderr
+
+
+@contextmanager
+def power_switch(lab):
+    """Give the VM's node a fence device. Yield the node and a function that reads the switch."""
+    node = owner_other_than_manager(lab, VM)
+    other = manager(lab)
+    path = "/srv/shared/power"
+    other.run(["sh", "-c", 'printf on >"$0"', path])
+    with client_of(other) as client:
+        config = f"device switch fence_dummy status_file={path}\nconnect switch node={node.name}\n"
+        client.store.write("ha/fence.cfg", config.encode())
+        try:
+            yield node, lambda: other.run(["cat", path]).stdout
+        finally:
+            client.store.write("ha/fence.cfg", b"")
+
+
+def wait_past_takeover():
+    time.sleep(FAST.takeover_after_s + 1)
+
+
+def test_a_rebooting_node_is_not_switched_off(lab, watch):
+    with power_switch(lab) as (node, power):
+        set_shutdown_policy(node, "freeze")
+        announce_reboot(node)
+        node.stop_unit("kvorum-ha")
+        node.kill()
+        wait_past_takeover()
+        assert (power(), resource(lab, VM).state) == ("on", "freeze")
+        node.start()
+        until(lambda: is_all_well(lab, watch), "the node's return")
+        assert power() == "on"
+        node.kill()
+        until(lambda: power() == "off", "the fence of a node that has failed")
+
+
+def test_a_node_that_was_reset_while_ha_was_disarmed_is_not_switched_off(lab, watch):
+    with power_switch(lab) as (node, power):
+        node.kill()
+        with disarmed(manager(lab)):
+            node.start()
+            wait_for_mode(lab, node, "disarm")
+            wait_past_takeover()
+        until(lambda: is_all_well(lab, watch), "HA armed again")
+        assert (power(), owner(lab, VM).name) == ("on", node.name)
 
 
 def test_forced_leave_stops_guest_before_failover(lab: Lab, watch: DoubleRunDetector) -> None:

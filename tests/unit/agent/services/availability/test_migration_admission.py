@@ -34,6 +34,7 @@ def with_target(**fields):
         (with_target(lease=replace(FULL.nodes[N2].lease, age_s=60)), True, "n2 has no live lease"),
         (with_target(lrm=LrmStatus(incarnation=1, tracked=(A,), mode=Mode.restart)), False, "n2 is shutting down"),
         (with_target(lrm=LrmStatus(incarnation=1, tracked=(A,), mode=Mode.shutdown)), True, "n2 is shutting down"),
+        (with_target(lrm=LrmStatus(incarnation=1, tracked=(A,)).stopped()), True, "kvorum-ha is stopped"),
         (with_target(lrm=LrmStatus(incarnation=1)), True, "n2 does not guard it yet"),
     ],
 )
