@@ -299,7 +299,9 @@ def fence_candidates(view: View, living: Collection[str] = ()) -> Mapping[str, F
     for sid, service in view.status.service_status.items():
         if service.node in holders or service.state is State.stopped:
             continue
-        if not has_released(view.nodes.get(NodeName(service.node)), sid, service):
+        node = view.nodes.get(NodeName(service.node))
+        # A fence releases only the guests that the node guards.
+        if node is not None and sid in node.lrm.tracked and not has_released(node, sid, service):
             holders.add(service.node)
     return {
         name: FenceCandidate(name, node.uid, node.lease)

@@ -24,16 +24,17 @@ RUNS = {"order": Result(sid="vm:1", state=State.started, exit_code=0)}
         (Mode.shutdown, State.error, FAILED, False),
     ],
 )
-def test_only_a_node_that_blocks_a_recovery_is_switched_off(mode, state, results, is_candidate):
+@pytest.mark.parametrize("tracked", [("vm:1",), ()])
+def test_only_a_node_that_blocks_a_recovery_is_switched_off(mode, state, results, is_candidate, tracked):
     lease = Lease(1, 1, is_fenced=False, age_s=60.0, terms=FAST.terms)
     view = View(
         is_leader=True,
         is_quorate=True,
         self_node="n1",
-        nodes={"n2": Node("n2", "u2", lease, LrmStatus(mode=mode, results=results, tracked=("vm:1",)))},
+        nodes={"n2": Node("n2", "u2", lease, LrmStatus(mode=mode, results=results, tracked=tracked))},
         resources={},
         configs={},
         status=ManagerStatus(service_status={"vm:1": Service(state=state, node="n2", uid="order", incarnation=1)}),
         status_version=1,
     )
-    assert ("n2" in fence_candidates(view)) == is_candidate
+    assert ("n2" in fence_candidates(view)) == (is_candidate and bool(tracked))

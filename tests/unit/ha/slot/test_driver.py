@@ -206,7 +206,7 @@ async def test_node_seen_writing_by_peer_is_not_fenced() -> None:
         is_leader=True,
         is_quorate=True,
         self_node=NodeName("n1"),
-        nodes={name: Node(name, NodeUid("u4"), lease, LrmStatus())},
+        nodes={name: Node(name, NodeUid("u4"), lease, LrmStatus(tracked=("vm:1",)))},
         resources={},
         configs={},
         status=ManagerStatus(service_status={"vm:1": Service(state=State.started, node="n4", uid="o", incarnation=1)}),
