@@ -35,7 +35,7 @@ def find(leases: "Collection[replica_pb2.Lease]", node: str, living: Collection[
     if not found:
         raise Refused(
             f"{text} does not need manual fencing: its lease is fresh, has ended or will time out",
-            remedy="'kvorum ha status' shows when its guests will start elsewhere",
+            remedy="'kvorum ha status' shows what its guests are waiting for",
         )
     if found[0].uid in living:
         raise Refused(

@@ -222,6 +222,11 @@ def problems_of(snapshot: HaSnapshot) -> list[str]:
         f"the HA manager has not reacted to the failure of {node}: check kvorum-ha on the cluster's leader"
         for node in ignored_failures(snapshot.view)
     ]
+    found += [
+        f"kvorum-ha is stopped on {name}: run 'systemctl start kvorum-ha' there"
+        for name, node in sorted(snapshot.view.nodes.items())
+        if node.lrm.is_stopped
+    ]
     found += map(str, snapshot.view.rules.conflicts)
     content = snapshot.reading.content
     loaded = load_configuration({path: content(path) for path in FILES})

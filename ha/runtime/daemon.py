@@ -165,11 +165,14 @@ class HaLoop:
         for sid in sorted(self._memory.starting):
             log.warning("%s: start in progress; delaying shutdown for a limited time", sid)
         self._wake.set()
+        cancelling = asyncio.create_task(self._executor.cancel_backups())
         try:
             async with asyncio.timeout(longest_s):
                 await self._at_rest.wait()
         except TimeoutError:
             log.error("HA guests are still running on this node after %g s", longest_s)
+        finally:
+            cancelling.cancel()
         for sid in self._files.left_behind():
             log.error(
                 "%s: start is stuck in the hypervisor, shutting down anyway: the watchdog stays armed, and the "

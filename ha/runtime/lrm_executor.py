@@ -6,6 +6,7 @@ left for the guest. Otherwise it could complete after the manager has started th
 
 import asyncio
 import logging
+from contextlib import suppress
 from pathlib import Path
 
 import grpc
@@ -91,6 +92,19 @@ class LrmExecutor:
             return frozenset(
                 f"{START_TASKS[task.type]}:{task.subject}" for task in _acting(answer) if task.type in START_TASKS
             )
+
+    async def cancel_backups(self) -> None:
+        """Cancel this node's backups from now on, until cancelled. Their locks would keep guests from stopping or moving."""
+        request = task_pb2.ListTasksRequest(node=node_resource(self._node), running_only=True, page_size=PAGE_SIZE)
+        cancelled: set[str] = set()
+        while True:
+            with suppress(grpc.aio.AioRpcError):
+                answer = await self._tasks.ListTasks(request, timeout=CALL_S, metadata=CALLER)
+                for upid in {task.upid for task in answer.tasks if task.type == "vzdump"} - cancelled:
+                    await self._tasks.CancelTask(task_pb2.CancelTaskRequest(upid=upid), timeout=CALL_S, metadata=CALLER)
+                    log.warning("cancelled backup %s, because the host is shutting down", upid)
+                    cancelled.add(upid)
+            await asyncio.sleep(SETTLE_POLL_S)
 
     async def settle(self, sid: str) -> None:
         """Wait, without a timeout, until the agent has no start task for `sid`."""

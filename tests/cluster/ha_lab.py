@@ -154,3 +154,97 @@ def valid_until(node: Node) -> float:
         return float(json.loads(node.path(STATE_FILE).read_text())["valid_until_boottime"])
     except (OSError, ValueError):
         return 0.0
+
+
+def announce_reboot(node):
+    # The lab has no systemd to report a shutdown. This stub disappears with the node's mounts.
+    node.run(["mount", "-t", "tmpfs", "none", "/usr/local/sbin"])
+    systemctl = node.path("/usr/local/sbin/systemctl")
+    systemctl.write_text("#!/bin/sh\necho 1 reboot.target start waiting\n")
+    systemctl.chmod(0o755)
+
+
+def set_shutdown_policy(node, policy):
+    script = 'touch "$0" && sed -i /^ha:/d "$0" && echo "ha: shutdown_policy=$1" >>"$0"'
+    node.run(["sh", "-c", script, "/etc/kvorum/datacenter.cfg", policy])
+
+
+def wait_for_mode(lab, node, mode):
+    path = f"/etc/kvorum/nodes/{node.name}/lrm_status"
+    until(lambda: json.loads(manager(lab).run(["cat", path]).stdout)["mode"] == mode, f"mode {mode}")
+
+
+def owner_other_than_manager(lab, sid):
+    """Move the guest off the manager's node, if it is there, and return its node."""
+    node = manager(lab)
+    if owner(lab, sid).name == node.name:
+        kvorum_ha(node, "migrate", sid, next(one.name for one in lab.nodes if one.name != node.name))
+        until(lambda: is_started(lab, sid), "its start")
+    return owner(lab, sid)
+
+
+@contextmanager
+def disarmed(node):
+    kvorum_ha(node, "disarm", "--for", "5m")
+    try:
+        with client_of(node) as client:
+            until(lambda: client.ha.status().disarm.state == "disarmed", "HA disarmed")
+        yield "HA is disarmed"
+    finally:
+        kvorum_ha(node, "arm")
+
+
+@contextmanager
+def damaged_status(node):
+    with client_of(node) as client:
+        valid = client.store.get("ha/manager_status").content
+        client.store.write("ha/manager_status", b"{broken")
+        try:
+            yield "invalid HA status"
+        finally:
+            client.store.write("ha/manager_status", valid)
+
+
+@contextmanager
+def hook(node, phase, command):
+    """Run a shell command in one phase of the container's life."""
+    path = "/srv/shared/snippets/hook"
+    script = f'#!/bin/sh\n[ "$2" != {phase} ] || {command}\n'
+    node.run(["sh", "-c", 'mkdir -p "${0%/*}" && printf %s "$1" >"$0" && chmod +x "$0"', path, script])
+    with client_of(node) as client:
+        client.guests.update(101, {"hookscript": "shared:snippets/hook"})
+    try:
+        yield
+    finally:
+        node.run(["truncate", "--size", str(len("#!/bin/sh")), path])
+
+
+def container_pid(lab):
+    with client_at(lab) as client:
+        return client.guests.get(101).pid
+
+
+@contextmanager
+def rule(node, words):
+    kind, *options = words.split()
+    kvorum_ha(node, "rule", "add", kind, "obstacle", *options)
+    try:
+        yield
+    finally:
+        kvorum_ha(node, "rule", "remove", "obstacle")
+
+
+@contextmanager
+def power_switch(lab):
+    """Give the VM's node a fence device. Yield the node and a function that reads the switch."""
+    node = owner_other_than_manager(lab, VM)
+    other = manager(lab)
+    path = "/srv/shared/power"
+    other.run(["sh", "-c", 'printf on >"$0"', path])
+    with client_of(other) as client:
+        config = f"device switch fence_dummy status_file={path}\nconnect switch node={node.name}\n"
+        client.store.write("ha/fence.cfg", config.encode())
+        try:
+            yield node, lambda: other.run(["cat", path]).stdout
+        finally:
+            client.store.write("ha/fence.cfg", b"")

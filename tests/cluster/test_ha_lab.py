@@ -8,7 +8,6 @@ import secrets
 import signal
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
 
 import pytest
 
@@ -23,10 +22,15 @@ from cluster.ha_lab import (
     CONTAINER,
     SIDS,
     VM,
+    announce_reboot,
     client_at,
     command,
+    container_pid,
+    damaged_status,
+    disarmed,
     goes_on,
     has_booted_anew,
+    hook,
     is_all_well,
     is_started,
     known_status,
@@ -35,13 +39,18 @@ from cluster.ha_lab import (
     migrate,
     newest_beat,
     owner,
+    owner_other_than_manager,
     pid,
+    power_switch,
     renewed,
     resource,
+    rule,
     runs_elsewhere,
     seen,
+    set_shutdown_policy,
     status,
     told_after,
+    wait_for_mode,
 )
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
@@ -333,33 +342,6 @@ def test_migrate_command_moves_guest_live_and_reports_result(lab: Lab, watch: Do
     assert (refused["state"], "already" in refused["cause"]) == ("refused", True)
 
 
-def announce_reboot(node):
-    # The lab has no systemd to report a shutdown. This stub disappears with the node's mounts.
-    node.run(["mount", "-t", "tmpfs", "none", "/usr/local/sbin"])
-    systemctl = node.path("/usr/local/sbin/systemctl")
-    systemctl.write_text("#!/bin/sh\necho 1 reboot.target start waiting\n")
-    systemctl.chmod(0o755)
-
-
-def set_shutdown_policy(node, policy):
-    script = 'touch "$0" && sed -i /^ha:/d "$0" && echo "ha: shutdown_policy=$1" >>"$0"'
-    node.run(["sh", "-c", script, "/etc/kvorum/datacenter.cfg", policy])
-
-
-def wait_for_mode(lab, node, mode):
-    path = f"/etc/kvorum/nodes/{node.name}/lrm_status"
-    until(lambda: json.loads(manager(lab).run(["cat", path]).stdout)["mode"] == mode, f"mode {mode}")
-
-
-def owner_other_than_manager(lab, sid):
-    """Move the guest off the manager's node, if it is there, and return its node."""
-    node = manager(lab)
-    if owner(lab, sid).name == node.name:
-        kvorum_ha(node, "migrate", sid, next(one.name for one in lab.nodes if one.name != node.name))
-        until(lambda: is_started(lab, sid), "its start")
-    return owner(lab, sid)
-
-
 def test_reboot_with_migrate_policy_does_not_interrupt_vm(lab: Lab, watch: DoubleRunDetector) -> None:
     node = owner(lab, VM)
     other = next(one for one in lab.nodes if one.name != node.name)
@@ -422,28 +404,6 @@ def test_a_dry_run_of_a_purge_names_both_files_and_changes_neither(lab):
     kvorum_ha(node, "rule", "remove", "purged")
 
 
-@contextmanager
-def disarmed(node):
-    kvorum_ha(node, "disarm", "--for", "5m")
-    try:
-        with client_of(node) as client:
-            until(lambda: client.ha.status().disarm.state == "disarmed", "HA disarmed")
-        yield "HA is disarmed"
-    finally:
-        kvorum_ha(node, "arm")
-
-
-@contextmanager
-def damaged_status(node):
-    with client_of(node) as client:
-        valid = client.store.get("ha/manager_status").content
-        client.store.write("ha/manager_status", b"{broken")
-        try:
-            yield "invalid HA status"
-        finally:
-            client.store.write("ha/manager_status", valid)
-
-
 @pytest.mark.parametrize("obstacle", [damaged_status, disarmed])
 def test_a_guest_is_not_stopped_or_paused_if_it_could_not_run_again(lab, obstacle):
     node = owner(lab, CONTAINER)
@@ -493,6 +453,7 @@ def test_a_node_whose_ha_daemon_is_stopped_gets_no_guests(lab, watch):
         for words in (f"ha migrate {CONTAINER} {target.name}", f"ct migrate 101 {target.name} --restart"):
             result = node.run(["kvorum", *words.split()], is_checked=False)
             assert result.returncode != 0 and "its kvorum-ha is stopped" in result.stderr, result
+        assert f"kvorum-ha is stopped on {target.name}" in kvorum_ha(node, "status")
     finally:
         target.start_unit("kvorum-ha")
     assert pid(lab, CONTAINER) == before
@@ -500,30 +461,11 @@ def test_a_node_whose_ha_daemon_is_stopped_gets_no_guests(lab, watch):
     assert watch.where(CONTAINER) == {target.name}
 
 
-@contextmanager
-def hook(node, phase, command):
-    """Run a shell command in one phase of the container's life."""
-    path = "/srv/shared/snippets/hook"
-    script = f'#!/bin/sh\n[ "$2" != {phase} ] || {command}\n'
-    node.run(["sh", "-c", 'mkdir -p "${0%/*}" && printf %s "$1" >"$0" && chmod +x "$0"', path, script])
-    with client_of(node) as client:
-        client.guests.update(101, {"hookscript": "shared:snippets/hook"})
-    try:
-        yield
-    finally:
-        node.run(["truncate", "--size", str(len("#!/bin/sh")), path])
-
-
 def restart_container(lab, verb):
     node = owner(lab, CONTAINER)
     target = next(one.name for one in lab.nodes if one.name != node.name)
     options = [target, "--restart"] if verb == "migrate" else []
     return node.run(["kvorum", "ct", verb, "101", *options], timeout_s=120.0, is_checked=False)
-
-
-def container_pid(lab):
-    with client_at(lab) as client:
-        return client.guests.get(101).pid
 
 
 @pytest.mark.parametrize("verb", ["reboot", "migrate"])
@@ -555,16 +497,6 @@ def test_a_migration_succeeds_if_the_container_leaves_ha_during_its_start(lab):
             assert container_pid(lab)
     finally:
         kvorum_ha(node, "add", CONTAINER)
-
-
-@contextmanager
-def rule(node, words):
-    kind, *options = words.split()
-    kvorum_ha(node, "rule", "add", kind, "obstacle", *options)
-    try:
-        yield
-    finally:
-        kvorum_ha(node, "rule", "remove", "obstacle")
 
 
 @pytest.mark.parametrize("sid", SIDS)
@@ -694,22 +626,6 @@ def test_a_restart_fails_if_ha_cannot_start_the_guest(lab, verb):
     assert "pre-start" in result.stderr
 
 
-@contextmanager
-def power_switch(lab):
-    """Give the VM's node a fence device. Yield the node and a function that reads the switch."""
-    node = owner_other_than_manager(lab, VM)
-    other = manager(lab)
-    path = "/srv/shared/power"
-    other.run(["sh", "-c", 'printf on >"$0"', path])
-    with client_of(other) as client:
-        config = f"device switch fence_dummy status_file={path}\nconnect switch node={node.name}\n"
-        client.store.write("ha/fence.cfg", config.encode())
-        try:
-            yield node, lambda: other.run(["cat", path]).stdout
-        finally:
-            client.store.write("ha/fence.cfg", b"")
-
-
 def wait_past_takeover():
     time.sleep(FAST.takeover_after_s + 1)
 
@@ -727,6 +643,26 @@ def test_a_rebooting_node_is_not_switched_off(lab, watch):
         assert power() == "on"
         node.kill()
         until(lambda: power() == "off", "the fence of a node that has failed")
+
+
+def test_a_backup_does_not_hold_up_a_reboot(lab):
+    node = owner_other_than_manager(lab, CONTAINER)
+    set_shutdown_policy(node, "freeze")
+    with client_of(node) as client:
+        node.run(
+            ["kvorum", "backup", "create", "101", "--storage=shared", "--mode=suspend", "--bwlimit=1", "--no-wait"]
+        )
+        until(lambda: client.guests.get(101).config.get("lock") == "backup", "the backup's lock")
+        announce_reboot(node)
+        starts = node.unit("kvorum-ha")["starts"]
+        node.kill_unit("kvorum-ha", signal.SIGTERM)
+        try:
+            until(lambda: node.unit("kvorum-ha")["starts"] > starts, "kvorum-ha's end")
+            assert "lock" not in client.guests.get(101).config
+        finally:
+            node.kill()
+            node.start()
+    wait_for_mode(lab, node, "active")
 
 
 def test_a_node_that_was_reset_while_ha_was_disarmed_is_not_switched_off(lab, watch):

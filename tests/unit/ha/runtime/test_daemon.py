@@ -126,7 +126,8 @@ async def test_start_list_from_before_recovery_is_discarded() -> None:
 async def test_shutdown_reports_stuck_start(caplog: pytest.LogCaptureFixture, tmp_path: Path) -> None:
     files = KeeperFiles(guests=tmp_path / "guests.json", state=tmp_path / "state.json")
     store: Any = SimpleNamespace(list=never)
-    rounds = HaLoop(store, Any, Any, files)  # type: ignore[arg-type]
+    executor: Any = SimpleNamespace(cancel_backups=never)
+    rounds = HaLoop(store, Any, executor, files)  # type: ignore[arg-type]
     rounds._memory = lrm.mark_starting(rounds._memory, frozenset({"vm:100"}))
     files.register(["vm:100"], is_lease_wanted=True, profile=None, left_behind=("vm:100",))
     rounds._at_rest.set()
