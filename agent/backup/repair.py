@@ -6,7 +6,6 @@ backups whole.
 
 from collections.abc import Collection
 
-from agent.background import uninterrupted
 from agent.guests.context import OperationContext
 from agent.storage.driver import Verification
 from agent.storage.drivers import restic_repair
@@ -48,39 +47,35 @@ async def drop_damage(context: OperationContext, handle: TaskHandle, storage: st
 
 async def _drop(context: OperationContext, handle: TaskHandle, driver: ResticStorage, packs: Collection[str]) -> None:
     """Drop the packs, and record the backups that lack data afterwards as failed."""
-    listed = await list_backups(context, await context.storages(), driver.options.id)
+    if packs and not await restic_repair.salvages(driver):
+        async with driver.reading():
+            await _require_unneeded(context, handle, driver, packs)
     quarantine = restic_repair.new_quarantine(driver)
-
-    async def drop() -> set[Volid]:
-        await restic_repair.drop(driver, packs, quarantine)
-        return {driver.volid(name) for name in await restic_repair.incomplete(driver)}
-
-    async def drop_unless_needed(failed: Collection[str]) -> set[Volid]:
-        """Drop whole packs, but put them back if that harms a backup that has not failed. Returns the incomplete ones."""
-        is_harmless = False
-        try:
-            lacking = await drop()
-            is_harmless = lacking <= set(failed)
-            return lacking
-        finally:
-            if not is_harmless:
-                await uninterrupted(lambda: restic_repair.put_back(driver, packs, quarantine))
-
-    if not packs or await restic_repair.salvages(driver):
-        lacking = await drop()
-    else:
-        failed = {str(one.volid) for one in listed if state_of(one) == "failed"}
-        while others := (lacking := await drop_unless_needed(failed)) - failed:
-            async with driver.reading():
-                failed |= (await read_each(context, handle, listed, sorted(others))).keys()
-            if intact := others - failed:
-                raise Refused(
-                    f"{min(intact)} is intact, and needs the undamaged part of a damaged file",
-                    remedy="install restic 0.17 or later, which can keep that part",
-                )
+    await restic_repair.drop(driver, packs, quarantine)
     if packs:
         handle.log(f"removed {len(packs)} damaged file(s) from the repository; copies are in {quarantine}")
+    lacking = {driver.volid(name) for name in await restic_repair.incomplete(driver)}
+    listed = await list_backups(context, await context.storages(), driver.options.id)
     await verifications.record(context, listed, lacking, Verification(False, handle.upid))
+
+
+async def _require_unneeded(
+    context: OperationContext, handle: TaskHandle, driver: ResticStorage, packs: Collection[str]
+) -> None:
+    """Raise Refused if an intact backup needs a part of the packs."""
+    checked: set[Volid] = set()
+    # Backups that were already running can finish meanwhile.
+    while True:
+        listed = await list_backups(context, await context.storages(), driver.options.id)
+        if not (new := {one.volid for one in listed if state_of(one) != "failed"} - checked):
+            return
+        checked |= new
+        needing = new & {driver.volid(name) for name in await restic_repair.depending_on(driver, packs)}
+        if intact := needing - (await read_each(context, handle, listed, sorted(needing))).keys():
+            raise Refused(
+                f"{min(intact)} is intact, and needs the undamaged part of a damaged file",
+                remedy="install restic 0.17 or later, which can keep that part",
+            )
 
 
 async def recheck(context: OperationContext, handle: TaskHandle, storage: str) -> list[Volid]:

@@ -1,8 +1,9 @@
 """Finds the damaged pack files of a restic repository, and takes them out of it. A copy of each is kept."""
 
+import json
 import re
 import secrets
-from collections.abc import Collection
+from collections.abc import AsyncIterator, Collection, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -12,7 +13,7 @@ from kvorum.errors import CommandFailed, Unsupported
 from .restic import CACHE, MAINTENANCE_S, ResticStorage
 
 _SALVAGES_SINCE = (0, 17, 0)
-_TREES_PER_CALL = 1000
+_IDS_PER_CALL = 1000
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,12 +69,41 @@ async def incomplete(driver: ResticStorage) -> set[str]:
     done = await driver.attempt("check", "--no-lock")
     if not (trees := re.findall(r"error for tree ([0-9a-f]+)", _errors(done))):
         _require_success(done)
-    ids = set()
-    for start in range(0, len(trees), _TREES_PER_CALL):
-        _require_success(done := await driver.attempt("find", "--no-lock", "--tree", *trees[start:][:_TREES_PER_CALL]))
-        ids |= set(re.findall(r"^ \.\.\. (?:in|which belongs to) snapshot ([0-9a-f]{8})", done.text, re.MULTILINE))
+    return await _containing(driver, "tree", trees)
+
+
+async def depending_on(driver: ResticStorage, packs: Collection[str]) -> set[str]:
+    """Return the names of the backups that need data which only these packs have. This changes nothing."""
+    # `restic find --pack` would read a pack's header, which may be the damaged part, and it overlooks directories.
+    blobs = {blob async for pack, blob in _index(driver) if pack in packs}
+    others = set((await _read(driver, "list", "packs")).split()) - set(packs)
+    blobs -= {blob async for pack, blob in _index(driver) if pack in others and blob in blobs}
+    trees = [blob for kind, blob in blobs if kind == "tree"]
+    data = [blob for kind, blob in blobs if kind == "data"]
+    return await _containing(driver, "tree", trees) | await _containing(driver, "blob", data)
+
+
+async def _read(driver: ResticStorage, *arguments: str) -> str:
+    _require_success(done := await driver.attempt(*arguments, "--no-lock", "--quiet"))
+    return done.text
+
+
+async def _index(driver: ResticStorage) -> AsyncIterator[tuple[str, tuple[str, str]]]:
+    """Yield the pack of each blob in the index, with the blob's type and ID."""
+    for name in (await _read(driver, "list", "index")).split():
+        for pack in json.loads(await _read(driver, "cat", "index", name))["packs"] or ():
+            for blob in pack["blobs"]:
+                yield pack["id"], (blob["type"], blob["id"])
+
+
+async def _containing(driver: ResticStorage, kind: str, ids: Sequence[str]) -> set[str]:
+    """Return the names of the backups that contain one of the IDs, whose kind is `tree` or `blob`."""
+    found = set()
+    for start in range(0, len(ids), _IDS_PER_CALL):
+        text = await _read(driver, "find", f"--{kind}", *ids[start:][:_IDS_PER_CALL])
+        found |= set(re.findall(r"^ \.\.\. (?:in|which belongs to) snapshot ([0-9a-f]{8})", text, re.MULTILINE))
     # `find` does not match a snapshot's top directory.
-    return {one.name for one in await driver.snapshots() if one.id[:8] in ids or one.tree.startswith(tuple(trees))}
+    return {one.name for one in await driver.snapshots() if one.id[:8] in found or one.tree.startswith(tuple(ids))}
 
 
 def new_quarantine(driver: ResticStorage) -> Path:
@@ -81,7 +111,10 @@ def new_quarantine(driver: ResticStorage) -> Path:
 
 
 async def drop(driver: ResticStorage, packs: Collection[str], quarantine: Path) -> None:
-    """Make restic forget these packs and any missing ones, so that backups store their data again."""
+    """Make restic forget these packs and any missing ones, so that backups store their data again.
+
+    This cannot be undone: restic does not index a pack again if its header is damaged or cut off.
+    """
     if packs:
         await run(["mkdir", "-p", "-m", "700", quarantine], timeout_s=60)
     if packs and await salvages(driver):
@@ -89,17 +122,5 @@ async def drop(driver: ResticStorage, packs: Collection[str], quarantine: Path) 
     elif driver.directory:
         for pack in packs:
             await run(["mv", _path(driver.directory, pack), quarantine], timeout_s=MAINTENANCE_S)
-    await _rebuild_index(driver)
-
-
-async def put_back(driver: ResticStorage, packs: Collection[str], quarantine: Path) -> None:
-    """Reverse a `drop` that could not salvage anything, also an unfinished one."""
-    assert driver.directory is not None
-    for pack in packs:
-        await run(["mv", quarantine / pack, _path(driver.directory, pack)], timeout_s=MAINTENANCE_S, ok_codes=(0, 1))
-    await _rebuild_index(driver)
-
-
-async def _rebuild_index(driver: ResticStorage) -> None:
     command = ["repair", "index"] if await salvages(driver) else ["rebuild-index"]
     _require_success(await driver.when_unlocked(lambda: driver.attempt(*command)))

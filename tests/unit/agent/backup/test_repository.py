@@ -150,6 +150,43 @@ async def test_a_repair_never_harms_an_intact_backup(site):
     await site.verify(intact)
 
 
+@pytest.mark.parametrize("part", ["data", "directories"])
+async def test_a_repair_keeps_a_backup_whose_pack_has_a_damaged_header(site, part):
+    """restic reads a backup through its index, but cannot index such a pack again."""
+    await site.back_up(1, 1)
+    pack = (max if part == "data" else min)(site.packs(), key=lambda path: path.stat().st_size)
+    damage([pack], pack.stat().st_size - 20)
+    with pytest.raises(CommandFailed, match="all backups are intact"):
+        await site.verify()
+    problem = await repair.drop_damage(site.host, site.handle, "vault")
+    assert await site.states() == ["ok"]
+    assert problem == "" if await restic_repair.salvages(site.driver) else "is intact" in problem
+    await site.verify((await site.storages.list("vault", "backup"))[0].volid)
+
+
+@soak
+async def test_a_backup_depends_on_the_packs_with_the_only_copy_of_its_data(site):
+    first = await site.back_up(1, 1, 2, 3)
+    packs = {one.name for one in site.packs()}
+    second = await site.back_up(2, 1, 2, 3)
+    await site.back_up(3, 4, 5)
+
+    async def depending():
+        return {site.driver.volid(name) for name in await restic_repair.depending_on(site.driver, packs)}
+
+    assert await depending() == {first, second}
+    # With the index out of sight, restic stores the data a second time, as after an interrupted prune.
+    (site.root / "vault/index").rename(site.root / "index")
+    (site.root / "vault/index").mkdir()
+    before = site.packs()
+    fourth = await site.back_up(4, 1, 2, 3)
+    shutil.copytree(site.root / "index", site.root / "vault/index", dirs_exist_ok=True)
+    # The first backup's directory has no second copy.
+    assert await depending() == {first}
+    max(site.packs() - before, key=lambda path: path.stat().st_size).unlink()
+    assert await depending() == {first, second, fourth}
+
+
 @soak
 async def test_unread_backups_of_a_guest_with_a_damaged_one_are_suspect(site):
     await site.back_up(1, 1)
