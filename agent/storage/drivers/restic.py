@@ -27,7 +27,16 @@ from agent.storage.naming import Content, VolumeName, parse_name
 from kvorum.backup_names import parse_backup_name
 from kvorum.config.options.storage import secret_path
 from kvorum.config.sections import Section
-from kvorum.errors import PASSING, CommandFailed, ConfigError, InvalidInput, KvorumError, QuotaExceeded, Refused
+from kvorum.errors import (
+    PASSING,
+    CommandFailed,
+    ConfigError,
+    InvalidInput,
+    KvorumError,
+    QuotaExceeded,
+    Refused,
+    Timeout,
+)
 
 from . import restic_lock
 
@@ -45,6 +54,8 @@ _RESERVE = "kvorum-reserve"
 _RESERVE_BYTES = 16 << 20
 _FULL = re.compile("no space left|quota exceeded", re.IGNORECASE)
 _NO_REPOSITORY = re.compile(r"unable to open config file.*(no such file|does not exist)", re.IGNORECASE)
+# `restic find` prints this in the middle of its JSON.
+_NO_TREE = re.compile(r"Unable to load tree \w+\n \.\.\. which belongs to snapshot \w+\n")
 # Archive sizes by tree ID, which is a hash of the content.
 _sizes: dict[str, int] = {}
 
@@ -133,10 +144,17 @@ class ResticStorage(Annotations):
     async def list(self, content: Content) -> Sequence[VolumeInfo]:
         snapshots = await self.snapshots()
         if unknown := {one.id: one.tree for one in snapshots if one.tree not in _sizes and not one.is_tree}:
-            for hit in json.loads(await self._run("find", "--no-lock", "--json", "--tag", _TAG, "vzdump-*")):
-                if hit["snapshot"] in unknown:
-                    _sizes[unknown[hit["snapshot"]]] = hit["matches"][0].get("size", 0)
+            _sizes.update({unknown[one]: size for one, size in (await self._archive_sizes()).items() if one in unknown})
         return [*{one.name: self._info(one) for one in snapshots}.values()]
+
+    async def _archive_sizes(self) -> dict[str, int]:
+        """Return the readable sizes by snapshot ID. Damage is no error here: verification and repair need the list."""
+        try:
+            found = await self._run("find", "--no-lock", "--json", "--tag", _TAG, "vzdump-*")
+        except (CommandFailed, Timeout) as error:
+            report(f"cannot read the sizes of the backups in {self.options.id}: {error.message}")
+            return {}
+        return {hit["snapshot"]: hit["matches"][0].get("size", 0) for hit in json.loads(_NO_TREE.sub("", found))}
 
     async def describe(self, name: str) -> VolumeInfo:
         for volume in await self.list(Content.backup):

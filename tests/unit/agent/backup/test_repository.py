@@ -164,6 +164,21 @@ async def test_a_repair_keeps_a_backup_whose_pack_has_a_damaged_header(site, par
     await site.verify((await site.storages.list("vault", "backup"))[0].volid)
 
 
+@pytest.mark.parametrize("files", ["data/*/*", pytest.param("index/*", marks=soak)])
+async def test_damaged_metadata_leaves_the_backups_listed_and_repairable(site, files):
+    intact = await site.back_up(1, 11)
+    before = set(site.root.glob(f"vault/{files}"))
+    await site.back_up(2, 12)
+    # The smaller pack has the directory, and so the archive's size.
+    damage([min(set(site.root.glob(f"vault/{files}")) - before, key=lambda path: path.stat().st_size)], 20)
+    with pytest.raises(CommandFailed, match="verification failed"):
+        await site.verify()
+    assert await repair.drop_damage(site.host, site.handle, "vault") == ""
+    await repair.recheck(site.host, site.handle, "vault")
+    assert await site.states() == ["ok", "ok" if files == "index/*" else "failed"]
+    assert (await site.driver.describe(intact.partition(":")[2])).size_bytes > 3 << 20
+
+
 @soak
 async def test_a_backup_depends_on_the_packs_with_the_only_copy_of_its_data(site):
     first = await site.back_up(1, 1, 2, 3)
