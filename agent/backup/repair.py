@@ -41,7 +41,8 @@ async def drop_damage(context: OperationContext, handle: TaskHandle, storage: st
     except KvorumError as error:
         # A verification may have cleared it meanwhile.
         await verifications.record_damage(context, storages, storage, handle.upid)
-        return f"storage {storage} failed verification and cannot be repaired: {error}"
+        why = "; ".join(filter(None, (error.message, error.remedy)))
+        return f"storage {storage} failed verification and cannot be repaired: {why}"
     return ""
 
 

@@ -4,6 +4,7 @@ import asyncio
 import io
 import json
 import random
+import re
 import shutil
 import subprocess
 import tarfile
@@ -146,7 +147,9 @@ async def test_a_repair_never_harms_an_intact_backup(site):
     with pytest.raises(CommandFailed, match="1 backup"):
         await site.verify()
     problem = await repair.drop_damage(site.host, site.handle, "vault")
-    assert problem == "" if await restic_repair.salvages(site.driver) else "is intact" in problem
+    assert (
+        problem == "" if await restic_repair.salvages(site.driver) else re.search("is intact.*install restic", problem)
+    )
     await site.verify(intact)
 
 
@@ -160,7 +163,9 @@ async def test_a_repair_keeps_a_backup_whose_pack_has_a_damaged_header(site, par
         await site.verify()
     problem = await repair.drop_damage(site.host, site.handle, "vault")
     assert await site.states() == ["ok"]
-    assert problem == "" if await restic_repair.salvages(site.driver) else "is intact" in problem
+    assert (
+        problem == "" if await restic_repair.salvages(site.driver) else re.search("is intact.*install restic", problem)
+    )
     await site.verify((await site.storages.list("vault", "backup"))[0].volid)
 
 
