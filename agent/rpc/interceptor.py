@@ -6,7 +6,7 @@ policy denies.
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
 from typing import Any
@@ -140,8 +140,15 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):
         unused_parameters.set(metadata.get(UNUSED_PARAMETERS_KEY, ""))
         with tracing.serving(method.removeprefix("/"), metadata):
             try:
-                caller = await self._caller(context, metadata)
-                principal = await self._admit(caller, method, request)
+                try:
+                    caller = await self._caller(context, metadata)
+                    principal = await self._admit(caller, method, request)
+                except KvorumError:
+                    # A grpc.aio client loses a refusal that races with its first write.
+                    if isinstance(request, AsyncIterable):
+                        with suppress(TimeoutError):
+                            await asyncio.wait_for(anext(aiter(request), None), FIRST_REQUEST_S)
+                    raise
                 serve_as(caller)
                 serve_with(self._access)
                 async with self._recorded(caller, method, request) if is_audited else nullcontext():

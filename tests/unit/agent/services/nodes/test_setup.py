@@ -173,6 +173,17 @@ async def test_only_root_may_call_rpcs_and_only_those_of_the_set_up(complete):
     assert {name for name, error in reached(anonymous).items() if type(error) is not errors.Unauthenticated} == public
 
 
+async def test_a_stream_is_refused_only_after_its_first_request(complete):
+    """An earlier refusal can race with the client's write, and grpc.aio then reports an internal error."""
+    async with grpc.aio.insecure_channel(f"unix:{complete.front_socket}") as channel:
+        calls = [channel.stream_stream(path)(timeout=20) for path, method in METHODS.items() if method.client_streaming]
+        await asyncio.sleep(0.2)
+        assert calls and not any(call.done() for call in calls)
+        for call in calls:
+            await call.write(b"")
+            assert await call.details() == "this node is not in a cluster"
+
+
 @pytest.mark.soak
 async def test_routes_reveal_nothing_before_roots_login_and_change_nothing_after_it(complete):
     async def answers():
