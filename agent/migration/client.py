@@ -153,6 +153,8 @@ class RemoteTarget:
     ) -> CopyResult | None:
         stub: Any = migration_pb2_grpc.MigrationServiceStub(self._reach())
         call, message = stub.SendMigrationVolume(timeout=libvirt_job.LIMIT_S), migration_pb2.SendMigrationVolumeRequest
+        # The target sends its metadata before the end of the stream only if it has failed.
+        failure = asyncio.ensure_future(call.initial_metadata())
         try:
             # A write fails once the target has ended the call. Awaiting the call then gives the reason.
             with contextlib.suppress(asyncio.InvalidStateError, grpc.aio.AioRpcError):
@@ -174,8 +176,11 @@ class RemoteTarget:
                     )
                 )
                 async for chunk in chunks:
+                    if failure.done():
+                        break
                     await call.write(_chunk_message(chunk))
-                await call.write(message(complete=True))
+                else:
+                    await call.write(message(complete=True))
                 await call.done_writing()
             response = await call
         except grpc.aio.AioRpcError as error:

@@ -18,13 +18,15 @@ from agent.migration.tunnel import to_libvirt
 from agent.migration.volumes import MigrationDiskSpec
 from agent.services.registry import Registry
 from agent.storage.volume_stream import Chunk, CopyPass, Listing, Unchanged
-from kvorum.errors import CommandFailed, NotFound, PermissionDenied, Refused, Timeout
+from kvorum.errors import CommandFailed, KvorumError, NotFound, PermissionDenied, Refused, Timeout
 from kvorum.ids import NodeName, Volid, parse_vmid
 from kvorum.v1 import migration_pb2 as pb
 from kvorum.v1 import migration_pb2_grpc
 
 FIRST_MESSAGE_S = 10.0
 STALL_S = 600.0
+# Sources before 0.4.0 keep sending after a failure.
+DRAIN_S = 10.0
 
 
 def register(registry: Registry) -> None:
@@ -85,6 +87,20 @@ class MigrationService(migration_pb2_grpc.MigrationServiceServicer):
 
     async def SendMigrationVolume(self, request_iterator: Any, context: Any) -> pb.SendMigrationVolumeResponse:  # noqa: N802
         requests = aiter(request_iterator)
+        try:
+            return await self._receive_volume(requests)
+        except KvorumError:
+            # grpc.aio loses an error that races with a write. The metadata tells the source to stop writing first.
+            await context.send_initial_metadata(())
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(DRAIN_S):
+                    async for _ in requests:
+                        pass
+            raise
+
+    async def _receive_volume(
+        self, requests: AsyncIterator[pb.SendMigrationVolumeRequest]
+    ) -> pb.SendMigrationVolumeResponse:
         first = await _next_request(requests)
         self._require_source(first.migration_id)
 
