@@ -1,5 +1,6 @@
 """Containers as an administrator uses them: login, commands, files, devices and limits."""
 
+import itertools
 import os
 import shutil
 import subprocess
@@ -185,6 +186,14 @@ def test_a_cancelled_command_is_killed(client):
     next(output)
     output.close()
     until(lambda: "999" not in inside(client, "ps -o args"), "the command to exit")
+
+
+@pytest.mark.soak
+def test_a_command_from_another_node_may_leave_its_input_unread(lab, client):
+    with client_of(lab.node("n2")) as other:
+        for _ in range(300):  # the end of the call meets a write in about one run of a hundred
+            *output, last = other.containers.run(100, ["sh", "-c", "head -c 3; exit 7"], itertools.repeat(b"y" * 65536))
+            assert (b"".join(part.stdout for part in output), last.exit_code) == (b"yyy", 7)
 
 
 def test_devices_and_mount_options_apply(client):

@@ -12,7 +12,7 @@ from agent.host.piped import run_piped
 from agent.hypervisors.driver import RunState
 from agent.services.guest_rpc import GuestRpcService, GuestTask, guest_task
 from agent.services.registry import Registry
-from kvorum.errors import InvalidInput, Refused
+from kvorum.errors import InvalidInput, KvorumError, Refused
 from kvorum.ids import Volid, parse_volid
 from kvorum.v1 import container_pb2 as pb
 from kvorum.v1 import container_pb2_grpc
@@ -42,8 +42,15 @@ class ContainerService(GuestRpcService, container_pb2_grpc.ContainerServiceServi
 
         if not self._forwarding.is_here(file.node):
             self._forwarding.require_first_hop(f"guest {file.vmid}")
-            async for response in self._forwarding.duplex(file.node, pb.RunInContainerRequest, requests()):
-                await context.write(response)
+            has_exited = False
+            try:
+                async for response in self._forwarding.duplex(file.node, pb.RunInContainerRequest, requests()):
+                    has_exited = response.HasField("exit_code")
+                    await context.write(response)
+            except KvorumError:
+                # grpc.aio reports an error if the call ends during a write of input that the command did not read.
+                if not has_exited:
+                    raise
             return
         if (await self._host.observe(file)).state is not RunState.running:
             raise Refused(f"container {file.vmid} is not running", remedy="start or resume it")
