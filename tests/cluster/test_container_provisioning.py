@@ -196,6 +196,15 @@ def test_a_command_from_another_node_may_leave_its_input_unread(lab, client):
             assert (b"".join(part.stdout for part in output), last.exit_code) == (b"yyy", 7)
 
 
+def test_a_command_from_another_node_is_refused_with_the_reason_while_input_flows(lab, client):
+    config = {**BUSYBOX, "rootfs": "local:0.1"}
+    client.tasks.wait(client.guests.create(190, GUEST_KIND_CONTAINER, config, template=SHARED_TEMPLATE))
+    with client_of(lab.node("n2")) as other:
+        for _ in range(50):
+            with pytest.raises(KvorumError, match="container 190 is not running"):
+                list(other.containers.run(190, ["true"], itertools.repeat(b"y" * 65536)))
+
+
 def test_devices_and_mount_options_apply(client):
     assert inside(client, ": </dev/net/tun && test -c /dev/fuse && stat -c %a:%g /dev/net/tun") == "660:44"
     assert "noexec" in inside(client, "grep ' /data ' /proc/mounts")
