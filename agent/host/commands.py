@@ -34,6 +34,7 @@ STDERR_KEPT = 1000
 KILLED = (-signal.SIGKILL, -signal.SIGTERM)
 # Runs the command that it reads from stdin, or nothing if stdin closes empty because the agent died. See xargs(1).
 _GATE = ("xargs", "--null", "--no-run-if-empty", "--exit", "env", "--")
+_CLOSING_REMARKS = ("--help' for more", "tar: Exiting with failure status", "tar: Error is not recoverable")
 
 
 class CommandAborted(CommandFailed):
@@ -216,9 +217,9 @@ def run_blocking(
 
 
 def last_line(output: bytes) -> str:
-    """Return the last line that is neither blank nor a pointer to `--help`, which follows the cause of an error."""
+    """Return the last line that is neither blank nor a closing remark that follows the cause of an error."""
     lines = [line.strip() for line in output.decode(errors="replace").splitlines()]
-    return next((line for line in reversed(lines) if line and "--help' for more" not in line), "")
+    return next((line for line in reversed(lines) if line and not any(one in line for one in _CLOSING_REMARKS)), "")
 
 
 def _subprocess_options(

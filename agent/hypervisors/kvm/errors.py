@@ -85,6 +85,12 @@ _BY_TEXT = (
         "install and start qemu-guest-agent in the guest",
     ),
     _rule(
+        r"migration of disk (?P<disk>\S+) failed: No space left on device",
+        errors.Refused,
+        "no space is left on the target storage of disk {disk}",
+        "free some space on the target node",
+    ),
+    _rule(
         r"No space left on device",
         errors.Refused,
         "no space is left on a storage of this node",

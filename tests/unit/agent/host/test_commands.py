@@ -120,6 +120,12 @@ async def test_cancel_during_spawn_kills_process(tmp_path: Path, monkeypatch: py
     assert await all_gone(helper)
 
 
+async def test_a_failure_of_tar_names_its_cause_and_not_its_summary(tmp_path) -> None:
+    for arguments in (["--create", "--file=/dev/null", tmp_path / "absent"], ["--list", "--file", tmp_path / "absent"]):
+        with pytest.raises(CommandFailed, match="No such file or directory"):
+            await run(["tar", *arguments], timeout_s=20)
+
+
 def test_last_line_skips_blank_lines() -> None:
     assert last_line(b"one\n two \n\n \n") == "two"
     assert last_line(b"") == ""

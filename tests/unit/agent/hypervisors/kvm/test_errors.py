@@ -19,6 +19,7 @@ MEMORY = QEMU + "cannot set up guest memory 'pc.ram': Cannot allocate memory"
         (1, LOCK, errors.Locked, "in use by another process"),
         (38, NO_FILE, errors.NotFound, "disk image /srv/shared/a.raw does not exist"),
         (38, "Cannot get interface MTU on 'vmbr7': No such device", errors.NotFound, "bridge vmbr7 does not exist"),
+        (9, "migration of disk sda failed: No space left on device", errors.Refused, "target storage of disk sda"),
         (1, MEMORY, errors.Refused, "not enough memory"),
         (9, "CPU doesn't match specification: missing features: cmp_legacy", errors.CommandFailed, "one core per"),
         (1, "internal error: client socket is closed", errors.CommandFailed, "lost the connection to the target node"),
