@@ -55,6 +55,7 @@ async def _drop(context: OperationContext, handle: TaskHandle, driver: ResticSto
     await restic_repair.drop(driver, packs, quarantine)
     if packs:
         handle.log(f"removed {len(packs)} damaged file(s) from the repository; copies are in {quarantine}")
+    await driver.require_readable_snapshots()
     lacking = {driver.volid(name) for name in await restic_repair.incomplete(driver)}
     listed = await list_backups(context, await context.storages(), driver.options.id)
     await verifications.record(context, listed, lacking, Verification(False, handle.upid))

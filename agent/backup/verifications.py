@@ -129,6 +129,8 @@ async def _verify_storage(
     if check.packs or (check.error and not failures):
         await record_damage(context, storages, storage, handle.upid)
     if check.error and not failures:
+        assert isinstance(driver, ResticStorage)
+        await driver.require_readable_snapshots()
         raise CommandFailed(f"all backups are intact, but the repository has damaged data: {check.error}")
     handle.log(f"verified {len(chosen)} backup(s)")
     return failures

@@ -379,17 +379,17 @@ class ResticStorage(Annotations):
         """Delete the data that no backup uses. If space is short, whole files go first, which needs no copies."""
 
         async def prune(*options: str) -> None:
-            await self.when_unlocked(lambda: self._run("prune", "--quiet", *options, timeout_s=MAINTENANCE_S))
+            try:
+                await self.when_unlocked(lambda: self._run("prune", "--quiet", *options, timeout_s=MAINTENANCE_S))
+            except CommandFailed as error:
+                if not _FULL.search(error.message):
+                    await self._explain_damage(error)
+                raise
 
         async def fits() -> bool:
             try:
                 await prune()
             except CommandFailed as error:
-                if "Data seems to be missing" in error.message or "not found in repository" in error.message:
-                    raise CommandFailed(
-                        "restic frees no space while a backup lacks data",
-                        remedy=f"run 'kvorum backup verify {self.options.id}' and delete the backups that fail",
-                    ) from error
                 if not _FULL.search(error.message):
                     raise
                 return False
@@ -403,6 +403,21 @@ class ResticStorage(Annotations):
                     await prune("--max-repack-size=0")
                     report("only unused files were deleted: there is no room to rewrite the partly used ones")
         await self._make_reserve()
+
+    async def _explain_damage(self, error: CommandFailed) -> None:
+        """Raise an error with a safe remedy if damage has made a prune fail."""
+        verify = f"run 'kvorum backup verify {self.options.id}'"
+        if "Data seems to be missing" in error.message or "not found in repository" in error.message:
+            raise CommandFailed(
+                "restic frees no space while a backup lacks data", remedy=f"{verify} and delete the backups that fail"
+            ) from error
+        # Before 0.17, following this advice loses the intact part of a pack whose end is damaged.
+        if re.search("restic (rebuild-index|repair index)", error.message):
+            raise CommandFailed(
+                "restic frees no space while the repository is damaged",
+                remedy=f"{verify}; the next backup then tries a repair",
+            ) from error
+        await self.require_readable_snapshots()
 
     async def when_unlocked(
         self, work: Callable[[], Awaitable[T]], wait_s: float = _LOCK_WAIT_S, also: "ResticStorage | None" = None
@@ -462,6 +477,21 @@ class ResticStorage(Annotations):
             for row in rows
         )
         return [one for one in found if parse_backup_name(one.name)]
+
+    async def require_readable_snapshots(self) -> None:
+        """Raise CommandFailed if a snapshot file is damaged. restic leaves such a snapshot out of its list."""
+
+        async def files() -> set[str]:
+            return {*(await self._run("list", "snapshots", "--no-lock", "--quiet")).split()}
+
+        before = await files()
+        readable = {row["id"] for row in json.loads(await self._run("snapshots", "--json", "--no-lock")) or ()}
+        # Another task may have removed one meanwhile.
+        if damaged := (before - readable) & await files():
+            raise CommandFailed(
+                f"a backup is missing from the list, because the file snapshots/{min(damaged)} is damaged",
+                remedy="put back a copy of that file, or move it out of the repository to give that backup up",
+            )
 
     async def _query(self, *arguments: str) -> str | None:
         """Run a read-only command. Returns None if the repository does not exist yet."""

@@ -3,6 +3,7 @@
 import asyncio
 import io
 import json
+import os
 import random
 import re
 import shutil
@@ -182,6 +183,35 @@ async def test_damaged_metadata_leaves_the_backups_listed_and_repairable(site, f
     await repair.recheck(site.host, site.handle, "vault")
     assert await site.states() == ["ok", "ok" if files == "index/*" else "failed"]
     assert (await site.driver.describe(intact.partition(":")[2])).size_bytes > 3 << 20
+
+
+@soak
+async def test_a_prune_does_not_advise_rebuilding_the_index(site):
+    """With restic before 0.17, that would lose every backup that needs a part of the truncated pack."""
+    await site.back_up(1, 1, 2, 3)
+    pack = max(site.packs(), key=lambda path: path.stat().st_size)
+    await site.back_up(2, 2, 3)
+    os.truncate(pack, pack.stat().st_size - 20)
+    with pytest.raises(CommandFailed, match=r"^restic frees no space while the repository is damaged$") as caught:
+        await site.prune("keep-last=1")
+    assert "kvorum backup verify vault" in caught.value.remedy
+
+
+@soak
+async def test_a_damaged_snapshot_file_is_named_with_its_remedy(site):
+    await site.back_up(1, 1)
+    (file,) = site.root.glob("vault/snapshots/*")
+    await site.back_up(2, 2)
+    damage([file], 20)
+    for work in (site.verify(), site.prune("keep-last=1")):
+        with pytest.raises(CommandFailed, match=f"a backup is missing from the list.*snapshots/{file.name}"):
+            await work
+    assert re.search(f"{file.name}.*move it out", await repair.drop_damage(site.host, site.handle, "vault"))
+    file.rename(site.root / "moved")
+    assert await repair.drop_damage(site.host, site.handle, "vault") == ""
+    await site.prune("keep-last=1")
+    await site.verify()
+    assert await site.states() == ["ok"]
 
 
 @soak
