@@ -8,7 +8,7 @@ from agent.guests.context import OperationContext
 from agent.guests.identity import of_last_holder
 from agent.storage.driver import VolumeInfo
 from agent.storage.drivers.restic import ResticStorage
-from agent.tasks import TaskHandle
+from agent.tasks import TaskHandle, warn
 from clusterfs import cluster_time
 from kvorum.backup_names import BackupName, parse_backup_name
 from kvorum.config.retention import parse_retention, select_kept
@@ -66,17 +66,28 @@ async def plan(context: OperationContext, storage: str, retention: str, wanted: 
     storages = await context.storages()
     rules = parse_retention(retention or storages.driver(storage).section.get("prune-backups", ""))
     is_of_last_holder = await of_last_holder(context)
-    return mark(
-        await verifications.list_backups(context, storages, storage),
-        rules,
-        lambda name: wanted(name) and is_of_last_holder(name),
-    )
+    volumes = await verifications.list_backups(context, storages, storage)
+    marks = mark(volumes, rules, lambda name: wanted(name) and is_of_last_holder(name))
+    selected = [one for one in volumes if one.volid in marks]
+    for failed in sorted(await verifications.failed_elsewhere(context, storages, storage, selected)):
+        warn(
+            f"{failed} failed a verification that was recorded for another node or 'shared' setting, so its guest keeps "
+            f"all backups; set 'shared=1' if all nodes see this storage, and run 'kvorum backup verify {storage}' here"
+        )
+        marks |= {
+            one: "keep" for one, verdict in marks.items() if verdict == "remove" and _group(one) == _group(failed)
+        }
+    return marks
+
+
+def _group(volid: Volid) -> str:
+    return name.group if (name := parse_backup_name(volid)) else ""
 
 
 async def remove(context: OperationContext, handle: TaskHandle, storage: str, marks: Mapping[Volid, str]) -> None:
     storages = await context.storages()
     if not (chosen := [volid for volid, verdict in marks.items() if verdict == "remove"]):
-        handle.log(f"the retention keeps all {len(marks)} backup(s); without 'prune-backups', nothing is removed")
+        handle.log(f"the retention ('prune-backups') removes none of the {len(marks)} backup(s) that it covers")
     elif not cluster_time.is_clock_trusted():
         raise Refused("this node's clock may be wrong, so no backup is removed", remedy="see 'kvorum health'")
     if isinstance(driver := storages.driver(storage), ResticStorage):

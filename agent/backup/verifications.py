@@ -285,6 +285,29 @@ async def with_results(
     ]
 
 
+async def failed_elsewhere(
+    context: OperationContext, storages: Storages, storage: str, volumes: Sequence[VolumeInfo]
+) -> set[Volid]:
+    """Return the trusted backups that have a later failure among the results kept for another node.
+
+    All nodes may see a storage that is not marked as shared, or that was marked only after the verification.
+    """
+    try:
+        places = {entry.path for entry in await context.store.list(VERIFIED)}
+    except NotFound:
+        return set()
+    trusted = {one.volid: one.verification for one in volumes if is_trusted(one)}
+    vmids = {name.vmid for volid in trusted if (name := parse_backup_name(volid))}
+    found = set()
+    for place in places - {_place(context, storages, storage)}:
+        for vmid in vmids if place.partition("@")[0] == f"{VERIFIED}/{storage}" else ():
+            results = _decode((await load(context.store, path_of(place, vmid)))[0]).backups
+            for volid, own in trusted.items():
+                if (result := results.get(volid)) and not result.is_ok and not _has_passed(own, _start_s(result)):
+                    found.add(volid)
+    return found
+
+
 def _is_since(volid: str, time_s: float) -> bool:
     name = parse_backup_name(volid)
     return name is not None and name.time is not None and name.time.timestamp() >= time_s

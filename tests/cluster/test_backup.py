@@ -135,6 +135,18 @@ def test_an_interrupted_job_leaves_alone_a_guest_that_it_has_finished(site, faul
     assert found == ("backup", "paused")
 
 
+def test_a_prune_keeps_the_backups_of_a_guest_whose_damage_another_node_has_found(site):
+    site.client.storages.add("common", "dir", {"path": "/srv/shared/common", "content": "backup"})
+    good, bad = (f"/srv/shared/common/dump/vzdump-lxc-177-2026_01_0{day}-00_00_00.tar.gz" for day in (1, 2))
+    site.shell(f"mkdir -p /srv/shared/common/dump; tar -czf {good} -C /etc passwd; head -c -20 {good} >{bad}")
+    with pytest.raises(TaskFailed, match="1 backup"):
+        site.wait(site.client.backups.verify(storage="common"))
+    site.wait(upid := site.client.backups.prune("common", "keep-last=1", node="n2"))
+    assert len(site.archives("common")) == 2
+    assert any("set 'shared=1'" in line for line in site.client.tasks.log(upid))
+    site.client.storages.remove("common")
+
+
 def test_a_full_target_prunes_nothing(site):
     site.vm()
     site.shell("mkdir -p /srv/shared/small; mount -t tmpfs -o size=4m small /srv/shared/small")

@@ -300,8 +300,13 @@ class BackupService(backup_pb2_grpc.BackupServiceServicer):
     async def PruneBackups(self, request: pb.PruneBackupsRequest, context: Any) -> pb.PruneBackupsResponse:
         # The rule has checked the guest ID, which does not cover a deleted guest's backups.
         principal = await current_authorizer().principal()
-        marks = {volid: mark for volid, mark in (await self._marks(request)).items() if may_remove(principal, volid)}
-        work = partial(prune.remove, self._host, storage=request.storage, marks=marks)
+        # Bad input fails the call. The task plans again, so that its log has the plan's warnings.
+        await self._marks(request)
+
+        async def work(handle: TaskHandle) -> None:
+            marks = {one: mark for one, mark in (await self._marks(request)).items() if may_remove(principal, one)}
+            await prune.remove(self._host, handle, request.storage, marks)
+
         return pb.PruneBackupsResponse(task=self._start("prunebackups", request.storage, work))
 
     @idempotent

@@ -8,11 +8,14 @@ from types import SimpleNamespace
 
 import pytest
 
+from agent.backup import prune
 from agent.backup.verifications import list_backups, verify_all, with_results
 from agent.host.pipeline import run_pipeline
 from agent.storage import Storages
 from agent.tasks.inline import InlineHandle
 from kvorum.errors import CommandFailed, KvorumError, NotFound, QuotaExceeded
+
+from support.guest_fakes import FakeStore, fake_host
 
 GOOD, BAD = (f"vzdump-lxc-100-2026_01_0{day}-00_00_00.tar.gz" for day in (1, 2))
 
@@ -58,6 +61,35 @@ async def test_results_are_listed_with_their_backups_and_leave_with_them(tmp_pat
     (dump / BAD).unlink()
     await verify_all(node("n1"), InlineHandle(), storage="", archive=f"one:backup/{GOOD}")
     assert [BAD.encode() in content for content in store.values()] == [False]
+
+
+@pytest.mark.parametrize(("pruning_node", "shared"), [("n2", 0), ("n1", 1)])
+async def test_a_failure_recorded_under_another_node_or_setting_stops_a_prune(tmp_path, caplog, pruning_node, shared):
+    """All nodes may see a storage that is not marked as shared."""
+    (dump := tmp_path / "dump").mkdir()
+    subprocess.run(["tar", "-czf", dump / GOOD, "-C", "/etc", "passwd"], check=True)
+    (dump / BAD).write_bytes((dump / GOOD).read_bytes()[:-20])
+    for name in (GOOD, BAD):
+        shutil.copy(dump / GOOD, dump / name.replace("100", "101"))
+    store = FakeStore()
+
+    def host(name, shared):
+        storages = Storages.parse(f"dir: one\n\tpath {tmp_path}\n\tcontent backup\n\tshared {shared}\n")
+        return fake_host(store, node=name, storages=storages)
+
+    async def verify(context):
+        with pytest.raises(CommandFailed, match="1 backup"):
+            await verify_all(context, InlineHandle(), storage="one", archive="")
+
+    async def marks():
+        caplog.clear()
+        return [*(await prune.plan(host(pruning_node, shared), "one", "keep-last=1", bool)).values()]
+
+    await verify(host("n1", 0))
+    assert await marks() == ["keep", "keep", "remove", "keep"]
+    assert f"{BAD} failed a verification" in caplog.text and "kvorum backup verify one" in caplog.text
+    await verify(host(pruning_node, shared))
+    assert await marks() == ["keep", "keep", "remove", "keep"] and not caplog.text
 
 
 @pytest.fixture
