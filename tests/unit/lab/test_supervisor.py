@@ -24,7 +24,7 @@ units = [
     unit("good", "/bin/sh", "-c", "echo hello; exec sleep 1000"),
     unit("bad", "/bin/sh", "-c", "echo ouch; exit 3"),
     unit("absent", "/bin/true", needs=[place / "absent"]),
-    unit("parent", "/bin/sh", "-c", "setsid sleep 1000 & echo $! > " + str(place / "child") + "; exec sleep 1000"),
+    unit("parent", "/bin/sh", "-c", 'sleep 1000 & echo $! >> "$0"; exec sleep 1000', str(place / "children")),
 ]
 Supervisor(units={u.name: u for u in units}, environment={"PATH": "/bin:/usr/bin"}, socket_path=place / "s").start_all()
 """
@@ -48,6 +48,10 @@ class Supervised:
     def unit(self, name: str) -> dict[str, Any]:
         return next(unit for unit in self.ask("units")["units"] if unit["unit"] == name)
 
+    def children(self):
+        """Return the PIDs of the processes that the unit 'parent' has started, one for each of its runs."""
+        return [int(pid) for pid in (self.place / "children").read_text().split()]
+
 
 def wait_for(condition: Callable[[], object]) -> None:
     deadline = time.monotonic() + 15
@@ -58,13 +62,14 @@ def wait_for(condition: Callable[[], object]) -> None:
 
 @pytest.fixture
 def supervised(tmp_path: Path) -> Iterator[Supervised]:
+    (tmp_path / "children").touch()
     one = Supervised(tmp_path)
-    wait_for((tmp_path / "s").exists)
-    wait_for((tmp_path / "child").exists)
+    wait_for(one.children)
     yield one
     one.process.terminate()
     one.process.wait(timeout=15)
-    os.kill(int((tmp_path / "child").read_text()), signal.SIGKILL)
+    for child in one.children():
+        os.kill(child, signal.SIGKILL)
 
 
 def test_a_daemon_that_dies_is_started_again(supervised: Supervised) -> None:
@@ -93,13 +98,12 @@ def test_missing_program_starts_after_install_and_restart(supervised: Supervised
 
 
 def test_restart_leaves_children_running(supervised: Supervised) -> None:
-    child = int((supervised.place / "child").read_text())
-    before = supervised.unit("parent")["pid"]
+    (child,) = supervised.children()
     supervised.ask("restart", "parent")
-    wait_for(lambda: supervised.unit("parent")["pid"] not in (0, before))
-    assert "sleep" in Path(f"/proc/{child}/comm").read_text()
-    os.kill(child, signal.SIGKILL)
-    wait_for(lambda: int((supervised.place / "child").read_text()) != child)  # the fixture kills the new one
+    wait_for(lambda: len(supervised.children()) == 2)
+    # Only a live process can stop; a dead one keeps its entry in /proc until it is reaped.
+    os.kill(child, signal.SIGSTOP)
+    wait_for(lambda: "State:\tT" in Path(f"/proc/{child}/status").read_text())
 
 
 def test_a_stopped_daemon_stays_down(supervised: Supervised) -> None:

@@ -54,7 +54,7 @@ LONG_WITH_HELPER = 'sleep 60 & echo $! >"$0"; wait'
 def is_gone(pid: int) -> bool:
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "Z"
-    except FileNotFoundError:
+    except (FileNotFoundError, ProcessLookupError):
         return True
 
 
