@@ -39,10 +39,9 @@ def removable_objects(lab, api, client, node):
         api(path).post(**parameters)
     api.cluster.ha.resources.post(sid="vm:861", state="ignored")
     api.cluster.ha.rules.post(rule="near", type="node-affinity", resources="vm:861", nodes=node)
-    # The API would ask for ZFS.
-    lab.node("n1").run(
-        ["sh", "-c", r"printf 'local: 860-0\n\ttarget n1\n\tdisable 1\n' >> /etc/kvorum/replication.cfg"]
-    )
+    # The API would ask for ZFS. The agent would add a missing source a moment later.
+    job = f"local: 860-0\n\ttarget n1\n\tdisable 1\n\tsource {node}\n"
+    lab.node("n1").run(["sh", "-c", 'printf %s "$0" >> /etc/kvorum/replication.cfg', job])
     (entry,) = (one for one in api.cluster.trash.get() if one["vmid"] == 862)
     return {method: f"{path.removesuffix('/dry')}/dry" for method, (path, _) in created.items()} | {
         "DeleteBackupJob": "cluster/backup/dry-job",
