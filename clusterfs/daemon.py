@@ -152,6 +152,7 @@ class Daemon:
         running = self._running
         if running is not None:
             running.machine.close()
+            running.gossip.stop()
 
     def stop(self) -> None:
         with self._mutex:

@@ -49,7 +49,7 @@ class ActiveMount:
         self._session = FuseSession(_mount(self._mountpoint))
         self._thread.start()
         if not self._session.is_ready.wait(MOUNT_TIMEOUT_S):
-            _umount(self._mountpoint, flags=_MNT_FORCE | _MNT_DETACH)
+            _umount(self._mountpoint, flags=_MNT_FORCE)
             raise KvorumError(
                 f"{self._mountpoint} is not mounted: {self._failure or 'no answer from the kernel'}",
                 remedy="check that /dev/fuse exists and that this process runs as root",
@@ -65,10 +65,11 @@ class ActiveMount:
         self._operations.check_quorum()
 
     def unmount(self) -> None:
-        """Unmount within seconds, even if busy. Files that are still open then return errors instead of hanging."""
+        """Unmount at once, even if busy. Files that are still open then return errors instead of hanging."""
         self._operations.stop()
         if is_mounted(self._mountpoint):
-            _umount(self._mountpoint)
+            # Without force, the session would last while a guest's mount namespace has a copy of the mount.
+            _umount(self._mountpoint, flags=_MNT_FORCE)
         self._thread.join(timeout=2.0)
         log.info("unmounted %s", self._mountpoint)
 
@@ -131,7 +132,7 @@ def clear_stale(mountpoint: Path) -> None:
         if not is_mounted(mountpoint):
             return
         log.warning("%s: removing a stale mount left by an earlier daemon", mountpoint)
-        _umount(mountpoint, flags=_MNT_DETACH)
+        _umount(mountpoint)
     raise KvorumError(f"{mountpoint} cannot be unmounted", remedy=f"run 'umount -l {mountpoint}'")
 
 
@@ -145,11 +146,11 @@ def group_id(name: str = GROUP) -> int:
 
 
 def _umount(mountpoint: Path, *, flags: int = 0) -> None:
-    if _libc.umount2(os.fsencode(mountpoint), flags) == 0:
+    if _libc.umount2(os.fsencode(mountpoint), flags | _MNT_DETACH) == 0:
         return
     number = ctypes.get_errno()
-    if number == errno.EBUSY and not flags & _MNT_DETACH:
-        _umount(mountpoint, flags=_MNT_FORCE | _MNT_DETACH)
+    if number == errno.EPERM and flags:  # some kernels refuse force in a user namespace
+        _umount(mountpoint)
     elif number != errno.EINVAL:  # EINVAL: no longer mounted
         log.error("cannot unmount %s: %s", mountpoint, os.strerror(number))
 

@@ -13,7 +13,7 @@ from clusterfs.runtime import ReplicaRuntime
 from clusterfs.services.calls import streaming_handler, unary_handler
 from clusterfs.status import clusterlog
 from clusterfs.status.gossip import StatusChange
-from kvorum.errors import InvalidInput, NotFound, QuotaExceeded
+from kvorum.errors import InvalidInput, NotFound, QuotaExceeded, Unreachable
 from kvorum.v1 import status_pb2, status_pb2_grpc
 
 LOG_LINES = 50
@@ -118,7 +118,9 @@ def _watch(
     yield _current_values(running, wanted, prefix)
     cancelled = threading.Event()
     context.add_callback(lambda: gossip.cancel_wait(cancelled))
-    while context.is_active() and not gossip.is_stopping:
+    while context.is_active():
+        if gossip.is_stopping:
+            raise Unreachable("the replica has been stopped")
         changes = gossip.changes_after(version, timeout_s=None, cancelled=cancelled)
         if changes is None:
             version = gossip.version

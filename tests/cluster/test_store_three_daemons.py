@@ -8,10 +8,12 @@ import uuid
 from contextlib import suppress
 from pathlib import Path
 
+import grpc
 import msgspec
 import pytest
 
 from kvorum import errors
+from kvorum.v1 import status_pb2, status_pb2_grpc
 
 from cluster.store_daemons import Node, eventually, join, nodes, read_eventually, write
 
@@ -94,6 +96,15 @@ async def test_sigterm_exits_zero_and_unmounts(nodes: list[Node]) -> None:
     await eventually(lambda: wrote(nodes[0], "two-are-enough"))
     three.start()
     await read_eventually(three, "two-are-enough", b"x")
+
+
+async def test_sigterm_ends_the_watches_instead_of_waiting_for_them(nodes):
+    """The node's HA lease is not renewed while the daemon waits. gRPC has another message for a call that it cancels."""
+    async with grpc.aio.insecure_channel(f"unix:{nodes[2].directory}/run/clusterfs.sock") as channel:
+        watch = status_pb2_grpc.StatusServiceStub(channel).WatchStatus(status_pb2.WatchStatusRequest(prefix="none"))
+        assert (await watch.read()).current
+        assert await asyncio.to_thread(nodes[2].terminate) == 0
+        assert "the replica has been stopped" in await watch.details()
 
 
 async def test_cluster_recovers_from_full_restart(nodes: list[Node]) -> None:

@@ -590,6 +590,21 @@ def test_sigpipe_stays_ignored_after_unmount(store: Any) -> None:
     assert ignored & 1 << (signal.SIGPIPE - 1)
 
 
+def test_unmounting_ends_the_session_although_another_namespace_has_the_mount(store):
+    """libvirt gives each QEMU a mount namespace. Waiting for it would delay a restart, and with it the HA lease."""
+    script = 'echo ready; read line; ls "$0"'
+    with subprocess.Popen(
+        ["unshare", "--mount", "sh", "-c", script, store.root],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+    ) as holder:
+        assert holder.stdout.readline() == "ready\n"
+        store.mounted.unmount()
+        assert "not connected" in holder.communicate("\n")[0]
+
+
 def test_busy_mount_can_be_unmounted(store: Any) -> None:
     put(store.root / "f", b"x")
     with (store.root / "f").open("rb"):
