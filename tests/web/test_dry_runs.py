@@ -90,10 +90,10 @@ def test_a_dry_run_changes_nothing_and_predicts_the_result(lab, api, client):
             api(path).delete(**{"dry-run": 1})
     assert traces(lab, client) == before
     api.nodes("n2").qemu(861).config.put(protection=0)
+    tasks = {}
     for path in (*paths.values(), "nodes/n2/qemu/861", "storage/dry"):
         if upid := api(path).delete(**{"dry-run": 0}):
             client.tasks.wait(upid)
-    (record,) = (
-        one for one in api.nodes("n2").audit.get(latest=1) if "860" in one["task"] and "Delete" in one["method"]
-    )
+            tasks[path] = upid
+    (record,) = (one for one in api.nodes("n2").audit.get(latest=1) if one["task"] == tasks[paths["DeleteGuest"]])
     assert record["task_status"] == "OK"
