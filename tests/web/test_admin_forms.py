@@ -298,7 +298,7 @@ def test_storage_pickers(ui, api):
     labels = {one["type"]: one["label"] for one in api.cluster("storage-types").get()}
     ui.go("datacenter/storage")
     ui.menu("Add storage", labels["zfspool"])
-    expect(ui.dialog.locator("datalist option")).to_have_attribute("value", "tank")
+    expect(ui.dialog.locator("datalist option")).to_have_js_property("value", "tank")
     ui.fill({"Name": "Data Disk", "Pool or dataset": "tank"})
     ui.dialog.locator("[type=submit]").click()
     ui.expect_error("Name", "without spaces")

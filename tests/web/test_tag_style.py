@@ -44,7 +44,7 @@ def test_a_new_style_reaches_a_user_without_sys_audit(ui, viewer, api):
     ui.row_action("Tag style", "Edit")
     ui.click("Add colour")
     expect(ui.field("Tag 1")).to_be_focused()
-    expect(ui.dialog.locator("datalist option[value=web]")).to_have_count(1)
+    expect(ui.dialog.locator("datalist option", has_text="web")).to_have_js_property("value", "web")
     ui.fill({"Tag 1": "prod", "Background of prod": "#000080"})
     ui.click("Add colour")
     for tag, error in (("", "Enter a tag"), ("a:b", "not a valid tag"), ("PROD", "listed twice")):
