@@ -247,7 +247,7 @@ def _checked(completed: Completed, ok_codes: Collection[int], remedy: str) -> Co
     detail = last_line(completed.stderr) or last_line(completed.stdout) or "no message"
     details = {"command": shlex.join(completed.argv), "status": how, "stderr": stderr[:STDERR_KEPT]}
     failure = CommandAborted if completed.returncode in KILLED else CommandFailed
-    raise failure(f"{program}: {detail} ({how})", remedy=remedy, details=details)
+    raise failure(f"{program}: {detail.removeprefix(f'{program}: ')} ({how})", remedy=remedy, details=details)
 
 
 def _not_started(command: tuple[str, ...], error: OSError) -> CommandFailed:

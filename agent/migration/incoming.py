@@ -29,7 +29,7 @@ from agent.storage.sources import FileSource, local_path
 from agent.storage.volume_stream import Chunk, CopyPass, CopyResult, write_directory, write_image
 from agent.tasks.queue_state import AccessMode
 from kvorum.config.options.datacenter import check_network
-from kvorum.errors import AlreadyExists, KvorumError, NotFound, Refused
+from kvorum.errors import AlreadyExists, CommandFailed, KvorumError, NotFound, Refused
 from kvorum.ids import Vmid, Volid, parse_volid
 from kvorum.preflight import preflight
 
@@ -173,6 +173,10 @@ async def receive_volume(
                     await write_image(local_path(opened), chunks, is_update=step.is_update)
         except OSError as error:
             raise Refused(f"cannot write {volid} on {context.node()}: {error.strerror}") from error
+        except CommandFailed as error:
+            message = f"cannot write {volid} on {context.node()}: {error.message}"
+            remedy = error.remedy or "check that storage and its free space"
+            raise CommandFailed(message, remedy=remedy, details=error.details) from error
         result = CopyResult(await storages.size(volid), tree)
         if step.snapshot:
             await storages.create_snapshot(volid, step.snapshot)

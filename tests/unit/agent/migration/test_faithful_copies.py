@@ -193,6 +193,20 @@ async def test_all_attributes_and_links_migrate(tmp_path):
     assert_filled(there.path(volid))
 
 
+async def test_a_full_target_is_named_and_the_source_is_kept(tmp_path):
+    world, here, there = cluster(tmp_path, f"rootfs: local:{TREE}\n")
+    root = here.path(volid := await here.allocate("local", 100, 0, kind="rootdir"))
+    (root / "large").write_bytes(b"x" * 2 * MIB)
+    sh("mount", "--mkdir", "-t", "tmpfs", "-o", "size=1m", "small", tmp_path / "n2")
+    try:
+        state, message = await run(world, tmp_path)
+        assert not await there.list("local")
+    finally:
+        sh("umount", tmp_path / "n2")
+    assert state is TaskState.failed and f"cannot write {volid} on n2: tar: ./large: " in message
+    assert (root / "large").stat().st_size == 2 * MIB
+
+
 async def test_an_older_target_is_not_sent_attributes_that_it_would_drop(tmp_path):
     world, here, there = cluster(tmp_path, f"rootfs: local:{TREE}\n")
     world.checks_copies = False
