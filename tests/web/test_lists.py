@@ -54,6 +54,13 @@ def test_a_long_list_and_the_tree_scroll_to_their_last_guest(ui, api, trio):
         expect(scroller.get_by_text("many-1000")).to_have_count(0)
 
 
+def test_a_link_to_a_row_of_a_long_list_shows_all_of_it(ui):
+    rows = [{"groupid": f"g{number:03}"} for number in range(130)]
+    ui.page.route("**/access/groups", lambda route: route.fulfill(json={"success": 1, "data": rows}))
+    ui.page.goto("/#/datacenter/groups?row=g100")
+    expect(ui.main.locator("tr.found", has_text="g100")).to_be_in_viewport(ratio=1)
+
+
 def test_back_does_not_select_a_new_guest_with_a_reused_id(ui, api, client, trio):
     ui.go("datacenter/guests")
     for vmid in (761, 762):

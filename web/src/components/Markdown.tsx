@@ -26,6 +26,10 @@ function prepare(html: string): string {
 const marked = new Marked({
   breaks: true,
   renderer: { html: ({ text }) => prepare(text), checkbox: ({ checked }) => (checked ? "☑ " : "☐ ") },
+  // After an inline <code>, marked passes text on as HTML, where a "<" would hide what follows it.
+  walkTokens(token) {
+    if (token.type === "text") token.escaped = false;
+  },
 });
 
 function render(text: string): DocumentFragment {

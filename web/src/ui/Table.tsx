@@ -118,7 +118,7 @@ export function Table<T>({
   // A search result links to its row.
   const found = wanted ? lines.findIndex((line) => "row" in line && String(rowKey?.(line.row)) === wanted) : -1;
   useLayoutEffect(() => {
-    if (found >= 0 && isVirtual) virtual.scrollTo(found);
+    if (found >= 0 && isVirtual) virtual.scrollTo(found, "center");
     scroller.current?.querySelector(".found")?.scrollIntoView({ block: "center" });
   }, [found >= 0, wanted]);
 

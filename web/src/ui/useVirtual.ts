@@ -26,6 +26,6 @@ export function useVirtual(scroller: RefObject<HTMLElement | null>, count: numbe
     indexes: items.map((item) => item.index),
     before: `${items[0]?.start ?? 0}px`,
     after: `${virtualizer.getTotalSize() - (items.at(-1)?.end ?? 0)}px`,
-    scrollTo: (index: number) => virtualizer.scrollToIndex(index),
+    scrollTo: (index: number, align?: "center") => virtualizer.scrollToIndex(index, { align }),
   };
 }
