@@ -8,6 +8,20 @@ from pathlib import Path
 from playwright.sync_api import expect
 
 AXE = Path(__file__).parents[2] / "web/node_modules/axe-core/axe.min.js"
+# axe reads the boxes of a long name as separate words, although the screen shows one. Compare such a label without spaces.
+FIND_VIOLATIONS = """async within => {
+  const options = { iframes: false, preload: false, resultTypes: ["violations"], elementRef: true };
+  const joined = text => text.replace(/\\s/g, "");
+  const isOnlySplit = (id, element) =>
+    id === "label-content-name-mismatch" &&
+    element.querySelector(".name > span + span") &&
+    joined(element.ariaLabel ?? "").includes(joined(element.textContent));
+  return (await axe.run(within, options)).violations.map(({ id, impact, nodes }) => ({
+    id,
+    impact,
+    nodes: nodes.filter(({ element }) => !isOnlySplit(id, element)).map(({ html }) => ({ html })),
+  }));
+}"""
 WATCH_REQUESTS = Path(__file__).with_name("watch_requests.js").read_text()
 MAX_DELAY_MS = int(os.environ.get("KVORUM_WEB_DELAY_MS", "0"))
 TIMEOUT_MS = 60_000
@@ -170,8 +184,7 @@ class Ui:
         """Return the axe-core findings on the current page; by default only the serious and critical ones."""
         if not self.page.evaluate("'axe' in window"):
             self.page.evaluate(AXE.read_text())
-        options = {"iframes": False, "preload": False, "resultTypes": ["violations"]}
-        violations = self.page.evaluate("async both => (await axe.run(...both)).violations", [within, options])
+        violations = self.page.evaluate(FIND_VIOLATIONS, within)
         return [
             f"{violation['id']}: {node['html'][:200]}"
             for violation in violations
