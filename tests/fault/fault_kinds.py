@@ -5,7 +5,7 @@ import random
 from collections import Counter
 from collections.abc import Sequence
 
-from fault_nodes import FaultNode, Network, leader_of
+from fault_nodes import FaultNode, Network, leader_of, thaw
 
 KINDS = (
     "leader killed", "node killed", "all killed", "leader frozen", "node frozen", "leader cut off", "node cut off",
@@ -43,13 +43,13 @@ class Strikes:
             await self.undo(kind)
 
     async def undo(self, kind: str = "") -> None:
+        thaw(self._nodes)
         self.dropped[kind] += self._network.heal()
         for node in self._nodes:
             node.restore_disk()
             if node.has_ended_by_itself:
                 assert node.process is not None
                 self.ended.append(f"{node.identity.name} ended by itself with {node.process.returncode} ({kind})")
-            node.thaw()
             node.free_disk()
             if not node.is_running:
                 node.start()

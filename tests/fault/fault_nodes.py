@@ -125,6 +125,15 @@ class FaultNode(Node):
         self.disk.unmount()
 
 
+def thaw(nodes: Iterable[FaultNode]) -> None:
+    """Thaw all nodes. Call this before starting any program.
+
+    A child closes the clients' open files before exec, which blocks on a frozen mount. `subprocess` has no timeout there.
+    """
+    for node in nodes:
+        node.thaw()
+
+
 class Network:
     """Network partitions, as firewall rules in this namespace."""
 

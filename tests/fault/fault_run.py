@@ -27,12 +27,15 @@ import children  # noqa: E402, F401 - before gRPC
 from fault_clients import KEYS, ApiClient, MountClient, Record, idle_faults, value_in  # noqa: E402
 from fault_disk import why_not  # noqa: E402
 from fault_kinds import KINDS, Strikes  # noqa: E402
-from fault_nodes import FaultNode, Network, found  # noqa: E402
+from fault_nodes import FaultNode, Network, found, thaw  # noqa: E402
 from linearizable import Operation, fault_of  # noqa: E402
 
 from kvorum import errors  # noqa: E402
 
 RECOVERY_S = 60.0
+# The kernel kills the other processes only after PID 1 has closed its files, and closing one on a frozen mount blocks.
+# So PID 1 is the second `unshare`, which only waits.
+IN_NAMESPACES = ("unshare", "--mount", "--net", "--pid", "--kill-child", "--mount-proc", "unshare", "--fork", "--")
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -53,11 +56,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 def _in_namespaces(options: argparse.Namespace, seed: int) -> int:
     with tempfile.TemporaryDirectory(prefix="kvorum-fault-") as directory:
-        unshare = ["unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc", "--"]
         command = [sys.executable, str(Path(__file__).resolve()), "--inside", directory]
         command += ["--minutes", str(options.minutes), "--nodes", str(options.nodes), "--seed", str(seed)]
         command += ["--only", options.only] if options.only else []
-        child = subprocess.Popen([*unshare, *command])
+        child = subprocess.Popen([*IN_NAMESPACES, *command])
         try:
             return child.wait()
         except BaseException:
@@ -99,6 +101,7 @@ async def trial(directory: Path, count: int, seconds: float, seed: int, kinds: S
         doubts += [f"{node.identity.name} says that something is broken" for node in nodes if _is_troubled(node.log)]
         return await _judge(nodes, record, strikes, first, doubts)
     finally:
+        thaw(nodes)
         for node in nodes:
             with suppress(Exception):
                 await node.client.close()
