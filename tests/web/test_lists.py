@@ -61,6 +61,24 @@ def test_a_link_to_a_row_of_a_long_list_shows_all_of_it(ui):
     expect(ui.main.locator("tr.found", has_text="g100")).to_be_in_viewport(ratio=1)
 
 
+def test_a_long_name_is_copied_as_one_line(ui, api, trio):
+    name = "postgres-primary-frankfurt-01.example.org"
+    api.nodes("n1").qemu(761).config.put(name=name)
+    ui.page.context.grant_permissions(["clipboard-read"])
+    ui.go("datacenter/guests")
+
+    def copy():
+        ui.page.keyboard.press("Control+c")
+        return ui.page.evaluate("navigator.clipboard.readText()")
+
+    ui.row(name).locator(".name").evaluate("""({ firstChild: first, lastChild: last }) =>
+        getSelection().setBaseAndExtent(first.firstChild, "761 postgres-".length, last.firstChild, ".example".length)""")
+    assert copy() == "primary-frankfurt-01.example"
+    ui.main.locator("tbody").select_text()
+    lines = copy().splitlines()
+    assert {f"761 {name}", "762 trio-762"} <= set(lines)
+
+
 def test_back_does_not_select_a_new_guest_with_a_reused_id(ui, api, client, trio):
     ui.go("datacenter/guests")
     for vmid in (761, 762):
