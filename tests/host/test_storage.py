@@ -260,7 +260,8 @@ def test_a_directory_is_created_only_on_an_empty_disk(host):
         volid = host.node.storage("new-disk").content.post(vmid=499, filename="vm-499-disk-0.raw", size="1M")
         assert [row["volid"] for row in host.node.storage("new-disk").orphans.get()] == [volid]
     finally:
-        host.run("umount /dev/vdc; wipefs -a /dev/vdc; find /etc/systemd/system -name 'mnt-pve-*' -delete")
+        host.run("umount /dev/vdc; find /etc/systemd/system -name 'mnt-pve-*' -delete")
+        host.run("blkdiscard -fz --length 1M /dev/vdc; udevadm trigger --settle /dev/vdc")
 
 
 def test_a_copy_to_a_thin_pool_without_zeroing_exposes_no_old_data(host, site, provide):

@@ -40,6 +40,8 @@ def empty_disk(host):
         host.api.storage("fresh").delete()
     host.run("if findmnt /dev/vdc; then umount /dev/vdc; fi; if vgs fresh; then vgremove --yes fresh; fi")
     host.run("blkdiscard -fz --length 1M /dev/vdc; find /etc/systemd/system -name 'mnt-pve-*' -delete")
+    # udev misses a write while it handles the previous one, and would list the disk as used for good.
+    host.run("udevadm trigger --settle /dev/vdc")
 
 
 @pytest.mark.parametrize(
