@@ -6,6 +6,7 @@
 import asyncio
 import contextlib
 import os
+import re
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
@@ -25,7 +26,7 @@ from agent.migration.streams import ByteStream
 from agent.rpc.errors import unreachable
 from agent.storage.trees import TreeSummary
 from agent.storage.volume_stream import Chunk, CopyPass, CopyResult, Listing, Unchanged
-from kvorum.errors import NotFound, TaskFailed, Unreachable
+from kvorum.errors import CommandFailed, NotFound, Refused, TaskFailed, Unreachable
 from kvorum.ids import NodeName, NodeUid, Vmid, Volid, guest_resource, node_resource
 from kvorum.node import Pki
 from kvorum.v1 import guest_pb2, guest_pb2_grpc, migration_pb2, migration_pb2_grpc, task_pb2, task_pb2_grpc
@@ -462,6 +463,12 @@ class LibvirtCarrier:
             is_paused=is_paused,
             with_nics=lambda xml: nics.for_target(file, xml, has_hook=self._prepared.has_nic_hook),
         )
-        await libvirt_job.migrate(
-            self._link, file.vmid, self._destination, options, on_progress=report, exiting=self._exiting
-        )
+        try:
+            await libvirt_job.migrate(
+                self._link, file.vmid, self._destination, options, on_progress=report, exiting=self._exiting
+            )
+        except (Refused, CommandFailed) as error:
+            # libvirt knows a disk only by its own name, such as `sdb`.
+            keys = {name: key for key, name in names.items()}
+            message = re.sub(r"(?<=\bdisk )\w+", lambda name: keys.get(name[0], name[0]), error.message)
+            raise type(error)(message, remedy=error.remedy, details=error.details) from error

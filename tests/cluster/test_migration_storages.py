@@ -2,6 +2,8 @@
 
 import pytest
 
+from kvorum.errors import TaskFailed
+
 from cluster.guest_lab import client_of, cluster_lab
 from support import storage_guests
 from support.ceph import ceph_on
@@ -30,3 +32,16 @@ def test_vm(site, is_live):
 
 def test_container(site):
     storage_guests.check_container_migrations(site, [("n2", "btrfs"), ("n1", "local")])
+
+
+def test_a_live_migration_to_a_full_storage_names_the_disk(site):
+    site.shell("mount --mkdir -t tmpfs -o size=8m small /var/lib/vz/small")
+    site.shell("head -c 32M /dev/urandom >/srv/shared/images/random.raw")
+    site.client.storages.add("small", "dir", {"path": "/var/lib/vz/small", "content": "images", "nodes": "n1"})
+    with site.guests("local"):
+        before = site.start_vm("local", virtio3="local:0,import-from=/srv/shared/images/random.raw")
+        site.finish(site.client.guests.migrate(site.original, "n2", with_local_disks=True))
+        with pytest.raises(TaskFailed, match="no space is left on the target storage of disk virtio3"):
+            site.finish(site.client.guests.migrate(site.original, "n1", with_local_disks=True, target_storage="small"))
+        assert site.beat(site.original, after=site.beat(site.original))[0] == before[0]
+        assert site.client.guests.get(site.original).node == "nodes/n2"
