@@ -79,6 +79,19 @@ def test_a_long_name_is_copied_as_one_line(ui, api, trio):
     assert {f"761 {name}", "762 trio-762"} <= set(lines)
 
 
+def test_a_long_list_below_a_notice_fits_its_page(ui, api, trio):
+    rows = api.cluster.resources.get()
+    rows.append({"id": "node/gone", "type": "node", "node": "gone", "status": "offline"})
+    records = api.nodes("n1").audit.get(latest=1, limit=1) * 300
+    ui.page.route("**/cluster/resources*", lambda route: route.fulfill(json={"success": 1, "data": rows}))
+    ui.page.route("**/audit?*", lambda route: route.fulfill(json={"success": 1, "data": records}))
+    ui.page.reload()
+    ui.go("datacenter/audit")
+    expect(ui.main.get_by_text("Cannot load the records of gone.")).to_be_in_viewport()
+    expect(ui.main.locator(".table.virtual")).to_be_visible()
+    assert ui.page.locator(".page").evaluate("page => page.scrollHeight - page.clientHeight") == 0
+
+
 def test_back_does_not_select_a_new_guest_with_a_reused_id(ui, api, client, trio):
     ui.go("datacenter/guests")
     for vmid in (761, 762):
