@@ -37,12 +37,19 @@ async def copy(
     if storages.content(source) not in GUEST_CONTENT:
         # An uploaded image may refer to any file on the host. Only `open_import` checks that.
         raise Refused(f"{source} is not a guest volume", remedy=f"copy it with STORAGE:0,import-from={source}")
-    if ImageFormat.subvol in (storages.format(source), storages.format(target)):
-        async with mounted(storages, source, snapshot, read_only=True) as old, mounted(storages, target) as new:
-            await trees.copy(old, new, source)
-        return
-    async with opened_at(storages, source, snapshot) as opened:
-        await fill(storages, opened, storages.format(source), target, progress=progress, bytes_per_s=bytes_per_s)
+    try:
+        if ImageFormat.subvol in (storages.format(source), storages.format(target)):
+            async with mounted(storages, source, snapshot, read_only=True) as old, mounted(storages, target) as new:
+                await trees.copy(old, new, source)
+            return
+        async with opened_at(storages, source, snapshot) as opened:
+            await fill(storages, opened, storages.format(source), target, progress=progress, bytes_per_s=bytes_per_s)
+    except CommandFailed as error:
+        if "No space left on device" not in error.message:
+            raise
+        remedy = "free up space on that storage, or use another one"
+        message = f"cannot copy {source} to {target}: {error.message}"
+        raise CommandFailed(message, remedy=remedy, details=error.details) from error
     require_size(await size_at(storages, source, snapshot), await storages.size(target), source)
 
 

@@ -207,6 +207,22 @@ async def test_a_full_target_is_named_and_the_source_is_kept(tmp_path):
     assert (root / "large").stat().st_size == 2 * MIB
 
 
+@pytest.mark.parametrize("image_format", ["raw", "subvol"])
+async def test_a_copy_to_a_full_storage_names_both_volumes(tmp_path, image_format):
+    _, here, _ = cluster(tmp_path, "")
+    sh("mount", "--mkdir", "-t", "tmpfs", "-o", "size=3m", "small", tmp_path / "n1")
+    try:
+        old, new = [await here.allocate("local", 100, 2 * MIB, "raw") for _ in range(2)]
+        if image_format == "subvol":
+            old, new = [await here.allocate("local", 100, 0, kind="rootdir") for _ in range(2)]
+        (here.path(old) / "large" if image_format == "subvol" else here.path(old)).write_bytes(b"x" * 2 * MIB)
+        with pytest.raises(CommandFailed, match=f"cannot copy {old} to {new}: .*No space left") as caught:
+            await transfer.copy(here, old, new)
+    finally:
+        sh("umount", tmp_path / "n1")
+    assert "free up space" in caught.value.remedy
+
+
 async def test_an_older_target_is_not_sent_attributes_that_it_would_drop(tmp_path):
     world, here, there = cluster(tmp_path, f"rootfs: local:{TREE}\n")
     world.checks_copies = False
