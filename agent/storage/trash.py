@@ -203,6 +203,7 @@ class Trash:
         exists = self._storages.exists
         if not await self._storages.users(volid) and not (await exists(volid) and await exists(stored_as)):
             await self._move(volid, stored_as)
+            report(f"returned {volid} to the trash")
 
     async def purge(self, id_: str, volumes: Sequence[TrashedVolume]) -> None:
         """Delete volumes of an entry permanently. Raises Refused if another task is using the entry."""

@@ -330,6 +330,21 @@ async def test_an_interrupted_recovery_is_undone(tmp_path):
     assert step > 6
 
 
+async def test_an_undone_recovery_says_where_the_volume_is(node, monkeypatch):
+    await node.vm_with_snapshot()
+    await node.run(delete_guest, 100)
+
+    async def refuse(*arguments, **options):
+        raise Refused("over the quota")
+
+    monkeypatch.setattr(trash.Reservation, "complete", refuse)
+    with pytest.raises(Refused, match="over the quota"):
+        await node.run(trash.recover, await node.entry(), 100)
+    for undo, _ in reversed(node.handle.undos):
+        await undo()
+    assert node.handle.lines.index(f"recovered {DISK}") < node.handle.lines.index(f"returned {DISK} to the trash")
+
+
 async def test_an_edited_record_cannot_purge_a_live_volume(node):
     await node.run(remove_volume, await node.disk(b"x"))
     path, entry = f"priv/trash/{await node.entry()}.json", await node.trash.records.get(await node.entry())
