@@ -23,6 +23,7 @@ from agent.guests.templates import convert_disks
 from agent.guests.unused import own_disks
 from agent.guests.volume_access import free_if_unreferenced, free_or_warn
 from agent.guests.volume_allocation import make_volumes, plan_volumes
+from agent.ha.guest_power import start_through_ha
 from agent.hypervisors.driver import RunState
 from agent.storage import Storages
 from agent.storage.connection import report
@@ -139,8 +140,13 @@ async def restore_guest(
             await convert_disks(context, handle, await context.own(spec.vmid))
         if outcome:
             outcome.report()
-        elif spec.start or spec.is_live:
-            await start_now(context, handle, await context.own(spec.vmid))
+        if outcome or not (spec.start or spec.is_live):
+            return
+        if not await context.is_ha_managed(file := await context.own(spec.vmid)):
+            await start_now(context, handle, file)
+            return
+    # HA's start needs the guest's queue slot.
+    await start_through_ha(context, handle, file)
 
 
 async def _checked_config(
