@@ -27,6 +27,7 @@ from .vma import damaged
 _NOT_ARCHIVED = re.compile(
     r"\..*|[^/]*\.(pem|pub)|corosync\.conf.*|nodes/[^/]+/(?!lxc/|qemu-server/|host\.fw$|config$).*|ha/(?![^/]*\.cfg$).*"
     r"|links\.json|priv/(lock|admissions|join-tokens|recoveries)(/.*)?|priv/(?!former-guests\.json)[^/]*\.(key|json)"
+    r"|backup-results/running/.*"
 )
 # These act on guests or nodes as soon as they exist, so they are restored after the guests.
 _AUTOMATION = re.compile(r"ha/.*|jobs\.cfg|replication\.cfg")

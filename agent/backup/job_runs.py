@@ -1,7 +1,6 @@
 """One node's part in a due run of a backup job."""
 
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
 from functools import partial
@@ -101,9 +100,7 @@ class JobRunner:
         return RunPlan(errors=[error] if reporter(online) == host.node() else [])
 
     def _is_running(self, job: str) -> bool:
-        with suppress(KeyError, NotFound):
-            return self._tasks.get(self._latest[job]).is_running
-        return False
+        return self._tasks.is_running(self._latest.get(job, ""))
 
     def _report(self, due: DueRun, handle: TaskHandle, vmids: list[Vmid]) -> Report:
         handle.log(f"backup job {due.job}")

@@ -44,6 +44,8 @@ class Report:
     mailto: str = ""
     # Why they did not get the notification.
     mail_error: str = ""
+    # The task's node, if it is not this one.
+    node: str = ""
 
     def recovery_step(self) -> UndoStep:
         """Return the step that reports the task if the agent stops before it has finished."""
@@ -84,7 +86,7 @@ class Report:
                 log.warning("%s", self.mail_error)
 
     def _notification(self, status: Status) -> Notification:
-        node = self.host.node()
+        node = self.node or self.host.node()
         severity, outcome = {
             Status.ok: ("info", "succeeded"),
             Status.warning: ("warning", "has warnings"),
@@ -100,11 +102,16 @@ class Report:
         )
 
 
-async def report_interrupted(context: OperationContext, notify: Notify, arguments: Mapping[str, str]) -> None:
+async def report_interrupted(
+    context: OperationContext, notify: Notify, arguments: Mapping[str, str], *, offline_node: str = ""
+) -> None:
+    """Report a task that this node's agent did not finish, or one of `offline_node`."""
     report = Report(context, notify, arguments["task"], [], arguments["job"], float(arguments["time"]))
+    report.node = offline_node
     report.storage = arguments.get("storage", "")
     report.mailto = arguments.get("mailto", "")
-    report.errors.append("the agent stopped during the backup")
+    cause = f"node {offline_node} went offline" if offline_node else "the agent stopped"
+    report.errors.append(f"{cause} during the backup")
     for vmid in map(int, filter(None, arguments["vmids"].split(","))):
         if results.decode((await load(context.store, path_of(GUESTS, vmid)))[0]).success_time_s < int(report.time_s):
             report.pending.append(Vmid(vmid))

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
 from functools import partial
 
 from agent.background import uninterrupted
@@ -69,9 +68,7 @@ class StorageJobRunner:
         return upid
 
     def _is_running(self, job: str) -> bool:
-        with suppress(KeyError, NotFound):
-            return self._tasks.get(self._latest[job]).is_running
-        return False
+        return self._tasks.is_running(self._latest.get(job, ""))
 
     async def _run(self, due: DueRun, problem: str, failure: Status, handle: TaskHandle) -> None:
         handle.log(f"{due.type} job {due.job}")

@@ -22,7 +22,7 @@ from kvorum.config.user_cfg import USER_CFG, UserConfig
 from kvorum.errors import KvorumError, Locked, NotFound, Refused, TaskFailed
 from kvorum.ids import Vmid, Volid
 
-from . import archives, cluster_config, prune, repair, restore_test, verifications
+from . import archives, cluster_config, lost_runs, prune, repair, restore_test, verifications
 from .defaults import Defaults
 from .dump import GuestBackup, PoweredOffError
 from .guest_log import GuestLog
@@ -83,18 +83,23 @@ class BackupRun:
         for warning in (*self.defaults.warnings, *self.options.warnings().values()):
             self.handle.warn(warning)
         try:
+            await lost_runs.announce(report)
             await self._attempt("job", self._run_locked([*report.pending]))
         except BaseException as error:
             report.errors.append(_describe(error))
             raise
         finally:
-            await uninterrupted(lambda: report.finish(notify_success=self.options["mailnotification"] == "always"))
+            await uninterrupted(self._report)
             if report.mail_error:
                 self.handle.warn(report.mail_error)
         if report.errors:
             self.handle.log("INFO: Backup job finished with errors")
             raise TaskFailed("; ".join(report.errors))
         self.handle.log("INFO: Backup job finished successfully")
+
+    async def _report(self) -> None:
+        await self.report.finish(notify_success=self.options["mailnotification"] == "always")
+        await lost_runs.withdraw(self.report)
 
     async def _attempt(self, subject: str, work: Awaitable[None], log: GuestLog | None = None) -> str:
         """Run a part of the task, and return its error or an empty string."""

@@ -150,6 +150,9 @@ class TaskRunner:
         """Return the running tasks for `subject`."""
         return [task.record for task in self._live.values() if task.record.id.subject == subject]
 
+    def is_running(self, upid: str) -> bool:
+        return upid in self._live and self._live[upid].record.is_running
+
     async def wait(self, upid: str, *, timeout_s: float) -> TaskRecord:
         """Wait for a task to finish and return its record. Raises Timeout after `timeout_s`."""
         record = self.get(upid)

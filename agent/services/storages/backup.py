@@ -35,6 +35,7 @@ from agent.backup.files import download, list_files
 from agent.backup.guest_config import RestorePlan, is_bare_size
 from agent.backup.job_runs import JobRunner
 from agent.backup.jobs import Scheduler
+from agent.backup.lost_runs import Watcher
 from agent.backup.permissions import needs_of_plan, with_nic_firewalls
 from agent.backup.report import REPORT_INTERRUPTED, Report, report_interrupted
 from agent.backup.restore_disk import DiskRestoreSpec, restore_disk
@@ -92,6 +93,7 @@ def register(registry: Registry) -> None:
     online = registry.online_nodes
     starters[JOB_TYPE] = JobRunner(service.backups, tasks, online).start
     starters[VERIFY_JOB] = starters[COPY_JOB] = StorageJobRunner(host, tasks, online).start
+    registry.add_loop("lost backups", Watcher(host, service.backups.notify, tasks, online).run)
     registry.add_loop("backup jobs", Scheduler(host, state, lambda due: starters[due.type](due)).run)
 
 

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from agent.backup import results
+from agent.backup import lost_runs, results
 from agent.backup.job_runs import JobRunner, RunPlan, plan_run
 from agent.backup.jobs import DueRun, Scheduler
 from agent.backup.report import Report, report_interrupted
@@ -19,7 +19,7 @@ from agent.notifications import transports
 from agent.tasks import TaskRunner
 from clusterfs import cluster_time
 from kvorum.config.backup import BackupOptions
-from kvorum.errors import NotFound
+from kvorum.errors import NoQuorum, NotFound
 
 ONLINE = {"n1": True, "n2": True, "n3": False}
 
@@ -37,8 +37,12 @@ class Store:
         self.files[path] = content
         return await self.get(path)
 
-    async def list(self, path, **options):
-        return [SimpleNamespace(path=name) for name in self.files]
+    async def delete(self, path, **options):
+        await self.get(path)
+        del self.files[path]
+
+    async def list(self, path="", **options):
+        return [SimpleNamespace(path=name, content=self.files[name]) for name in self.files if name.startswith(path)]
 
 
 class Node:
@@ -116,6 +120,61 @@ async def test_an_interrupted_task_names_the_remaining_guests(node):
     await report_interrupted(node.host, node.context.notify, step.arguments)
     assert "not backed up: 101, 102" in node.sent[0].message and node.sent[0].fields["job-id"] == "j"
     assert [node.last(name) for name in ("j", 100, 101)] == [Status.failed, Status.ok, Status.failed]
+
+
+async def announce(node, name):
+    """Record a running task of the node `name`, and return a watcher on n1 and what it knows about the nodes."""
+    host = SimpleNamespace(store=node.host.store, node=lambda: name)
+    await lost_runs.announce(Report(host, None, "upid", [300], "j"))
+    nodes = dict(ONLINE)
+
+    async def online():
+        return nodes
+
+    return lost_runs.Watcher(node.host, node.context.notify, node.tasks, online), nodes
+
+
+@pytest.mark.parametrize("name", ["n3", "removed"])
+async def test_the_task_of_an_offline_node_is_reported_once(node, name):
+    watcher, _ = await announce(node, name)
+    for _ in range(4):
+        await watcher.check()
+    (sent,) = node.sent
+    assert sent.title == f"Backup failed on {name}" and sent.fields["hostname"] == name
+    assert f"node {name} went offline" in sent.message and node.last("j") is node.last(300) is Status.failed
+
+
+async def test_a_short_absence_does_not_fail_a_task(node):
+    watcher, nodes = await announce(node, "n2")
+    for nodes["n2"] in (False, True, False, True, True):
+        await watcher.check()
+    assert not node.sent and await node.host.store.list(lost_runs.RUNNING)
+
+
+async def test_a_node_without_quorum_does_not_count_the_others_as_offline(node, monkeypatch):
+    async def get(path, **options):
+        raise NoQuorum
+
+    watcher, _ = await announce(node, "n3")
+    with monkeypatch.context() as patch, pytest.raises(NoQuorum):
+        patch.setattr(node.host.store, "get", get)
+        await watcher.check()
+    await watcher.check()
+    assert not node.sent
+
+
+async def test_a_node_keeps_only_the_records_of_its_running_tasks(node):
+    watcher, _ = await announce(node, "n1")
+    await node.context.lock.acquire()
+    upid = await node.start(vmid="100")
+    while node.tasks.get(upid).phase == "":
+        await asyncio.sleep(0.01)
+    await watcher.check()
+    (entry,) = await node.host.store.list(lost_runs.RUNNING)
+    assert upid.encode() in entry.content and not node.sent
+    node.tasks.cancel(upid)
+    await node.error(upid)
+    assert not await node.host.store.list(lost_runs.RUNNING)
 
 
 async def test_mailto_also_gets_the_report_of_an_interrupted_task(node, tmp_path, monkeypatch):
