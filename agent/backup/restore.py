@@ -140,13 +140,18 @@ async def restore_guest(
             await convert_disks(context, handle, await context.own(spec.vmid))
         if outcome:
             outcome.report()
-        if outcome or not (spec.start or spec.is_live):
-            return
-        if not await context.is_ha_managed(file := await context.own(spec.vmid)):
-            await start_now(context, handle, file)
-            return
-    # HA's start needs the guest's queue slot.
-    await start_through_ha(context, handle, file)
+        elif spec.start or spec.is_live:
+            await _start(context, handle, await context.own(spec.vmid), slot)
+
+
+async def _start(context: OperationContext, handle: TaskHandle, file: GuestFile, slot: AsyncExitStack) -> None:
+    handle.log(f"restored guest {file.vmid}; starting it")
+    if await context.is_ha_managed(file):
+        # HA's start needs the guest's queue slot.
+        await slot.aclose()
+        await start_through_ha(context, handle, file)
+    else:
+        await start_now(context, handle, file)
 
 
 async def _checked_config(
