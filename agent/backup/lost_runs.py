@@ -6,7 +6,7 @@ Each running task has a record in `backup-results/running`.
 import asyncio
 import hashlib
 import logging
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 import msgspec
@@ -55,19 +55,19 @@ async def withdraw(report: Report) -> None:
 
 
 class Watcher:
-    """Runs on every node. The one that deletes the record of a lost task reports it."""
+    """Deletes this node's stale records, and reports the tasks of the nodes that `is_offline` finds."""
 
     def __init__(
         self,
         context: OperationContext,
         notify: Notify,
         tasks: TaskRunner,
-        online: Callable[[], Awaitable[Mapping[str, bool]]],
+        is_offline: Callable[[str], Awaitable[bool]],
     ) -> None:
         self._host = context
         self._notify = notify
         self._tasks = tasks
-        self._online = online
+        self._is_offline = is_offline
         # The paths of the records whose node was offline at the last check.
         self._suspects: set[str] = set()
 
@@ -88,7 +88,7 @@ class Watcher:
                 if not self._tasks.is_running(record.task):
                     await store.delete(path, reason="end a backup")
             # The read needs quorum. Without it, this node is the one that is offline.
-            elif not (await self._online()).get(record.node) and (await load(store, path, linearizable=True))[1]:
+            elif await self._is_offline(record.node) and (await load(store, path, linearizable=True))[1]:
                 self._suspects.add(path)
                 if path in earlier:
                     await self._report(path, record)

@@ -1,7 +1,12 @@
 """Backups and restores of HA guests, and backups on a node that fails."""
 
+import time
+
+import msgspec
 import pytest
 
+from agent.backup import lost_runs
+from agent.backup.results import JOBS, History, Run, Status, path_of
 from kvorum.v1.guest_pb2 import GUEST_KIND_VM
 
 from cluster.backup_site import Site, backup_lab
@@ -32,24 +37,35 @@ def test_a_restore_starts_an_ha_guest_on_request(site):
     assert state(site.client, 100) == "running"
 
 
-def test_a_run_fails_if_a_node_dies_and_does_not_return(lab, site):
-    client = site.client
-    site.wait(client.guests.create(100, GUEST_KIND_VM, micro("local"), node="n1"))
-    site.wait(client.guests.create(101, GUEST_KIND_VM, micro("local"), node="n2"))
+def test_a_run_fails_if_a_node_dies_but_not_if_one_link_does(lab, site):
+    leader = site.client.cluster.status().leader.removeprefix("nodes/")
+    victim, third = (node.name for node in lab.nodes if node.name != leader)
     hook = lab.layout.shared / "hook"
     hook.write_text('#!/bin/sh\n[ "$1 $3" != "backup-start 101" ] || { touch /srv/shared/waiting; sleep 600; }\n')
     hook.chmod(0o755)
-    client.backups.create_job(
-        "j", {"schedule": "yearly", "vmid": "100,101", "storage": "nas", "script": "/srv/shared/hook"}
-    )
-    site.shell("kvorum backup job run j --no-wait")
-    until((lab.layout.shared / "waiting").exists, "n2 is backing up")
-    lab.node("n2").kill()
+    with client_of(lab.node(leader)) as client:
 
-    def results():
-        return [one.last_result.status for one in client.backups.coverage()]
+        def results():
+            return [one.last_result.status for one in client.backups.coverage()]
 
-    until(lambda: results() == ["ok", "failed"], "the lost backup is reported", max_wait_s=120)
-    (job,) = client.backups.jobs()
+        for vmid, node in ((100, leader), (101, victim)):
+            client.tasks.wait(client.guests.create(vmid, GUEST_KIND_VM, micro("local"), node=node))
+        options = {"schedule": "yearly", "vmid": "100,101", "storage": "nas", "script": "/srv/shared/hook"}
+        client.backups.create_job("j", options)
+        site.shell("kvorum backup job run j --no-wait")
+        until((lab.layout.shared / "waiting").exists, "the backup starts")
+        lab.cut(victim, third)
+        time.sleep(2 * lost_runs.POLL_S + 10)
+        assert results() == ["ok", ""]
+        lab.node(victim).kill()
+        until(lambda: results() == ["ok", "failed"], "the lost backup is reported", max_wait_s=120)
+        (job,) = client.backups.jobs()
     assert job.last_result.status == "failed" and not job.success_time
-    assert job.last_result.message == "node n2 went offline during the backup; not backed up: 101"
+    assert job.last_result.message == f"node {victim} went offline during the backup; not backed up: 101"
+
+
+def test_a_new_job_does_not_get_the_late_result_of_a_deleted_one(site):
+    late = History(runs=(Run(time.time(), Status.failed),))
+    site.client.store.write(path_of(JOBS, "j"), msgspec.json.encode(late), parents=True)
+    site.client.backups.create_job("j", {"schedule": "yearly", "all": "1", "storage": "nas"})
+    assert [job.last_result.status for job in site.client.backups.jobs()] == [""]

@@ -93,7 +93,7 @@ def register(registry: Registry) -> None:
     online = registry.online_nodes
     starters[JOB_TYPE] = JobRunner(service.backups, tasks, online).start
     starters[VERIFY_JOB] = starters[COPY_JOB] = StorageJobRunner(host, tasks, online).start
-    registry.add_loop("lost backups", Watcher(host, service.backups.notify, tasks, online).run)
+    registry.add_loop("lost backups", Watcher(host, service.backups.notify, tasks, registry.has_lost).run)
     registry.add_loop("backup jobs", Scheduler(host, state, lambda due: starters[due.type](due)).run)
 
 

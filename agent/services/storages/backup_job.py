@@ -89,6 +89,8 @@ class BackupJobService(backup_job_pb2_grpc.BackupJobServiceServicer):
         edit = partial(jobs.created, job=job, values=request.options, job_type=_type_of(request))
         await self._authorize(job, edit)
         await self._edit(edit, f"create backup job {job}")
+        # A deleted job of the same ID may have had a run that ended later.
+        await self._forget_results(job, f"create backup job {job}")
         return pb.CreateBackupJobResponse(id=job)
 
     async def UpdateBackupJob(self, request: pb.UpdateBackupJobRequest, context: Any) -> pb.UpdateBackupJobResponse:
@@ -108,9 +110,12 @@ class BackupJobService(backup_job_pb2_grpc.BackupJobServiceServicer):
         await self._edit(
             lambda config: jobs.removed(config, request.id, _type_of(request)), f"delete backup job {request.id}"
         )
-        with suppress(NotFound):
-            await self._host.store.delete(path_of(JOBS, request.id), reason=f"delete backup job {request.id}")
+        await self._forget_results(request.id, f"delete backup job {request.id}")
         return pb.DeleteBackupJobResponse()
+
+    async def _forget_results(self, job: str, reason: str) -> None:
+        with suppress(NotFound):
+            await self._host.store.delete(path_of(JOBS, job), reason=reason)
 
     async def RunBackupJob(self, request: pb.RunBackupJobRequest, context: Any) -> pb.RunBackupJobResponse:
         job_type = _type_of(request)

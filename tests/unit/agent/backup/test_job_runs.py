@@ -128,10 +128,10 @@ async def announce(node, name):
     await lost_runs.announce(Report(host, None, "upid", [300], "j"))
     nodes = dict(ONLINE)
 
-    async def online():
-        return nodes
+    async def is_offline(name):
+        return not nodes.get(name)
 
-    return lost_runs.Watcher(node.host, node.context.notify, node.tasks, online), nodes
+    return lost_runs.Watcher(node.host, node.context.notify, node.tasks, is_offline), nodes
 
 
 @pytest.mark.parametrize("name", ["n3", "removed"])
