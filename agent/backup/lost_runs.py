@@ -1,4 +1,4 @@
-"""Reports the backup tasks of a node that has gone offline, and may never return to report them itself.
+"""Reports the backups and job runs of a node that has gone offline, and may never return to report them itself.
 
 Each running task has a record in `backup-results/running`.
 """
@@ -6,7 +6,7 @@ Each running task has a record in `backup-results/running`.
 import asyncio
 import hashlib
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 
 import msgspec
@@ -16,7 +16,7 @@ from agent.store.edit import load
 from agent.tasks import TaskRunner
 from kvorum.errors import KvorumError, NotFound
 
-from .report import Notify, Report, report_interrupted
+from .report import Notify, report_interrupted
 from .results import path_of
 
 log = logging.getLogger(__name__)
@@ -29,33 +29,35 @@ POLL_S = 30
 class Record(msgspec.Struct, frozen=True, kw_only=True):
     version: int = 1
     node: str
+    # The name can change while the task runs.
+    node_uid: str
     task: str
     # For `report_interrupted`.
     arguments: dict[str, str]
 
 
-def _path(report: Report) -> str:
+def _path(upid: str) -> str:
     # A UPID can be too long for a file name.
-    return path_of(RUNNING, hashlib.sha256(report.upid.encode()).hexdigest()[:16])
+    return path_of(RUNNING, hashlib.sha256(upid.encode()).hexdigest()[:16])
 
 
-async def announce(report: Report) -> None:
-    """Record that a task is running. The backup does not depend on this."""
-    record = Record(node=report.host.node(), task=report.upid, arguments=dict(report.recovery_step().arguments))
+async def announce(context: OperationContext, upid: str, arguments: Mapping[str, str]) -> None:
+    """Record that a task is running. The task does not depend on this."""
+    record = Record(node=context.node(), node_uid=context.node_uid(), task=upid, arguments=dict(arguments))
     try:
-        await report.host.store.write(_path(report), msgspec.json.encode(record), parents=True, reason="start a backup")
+        await context.store.write(_path(upid), msgspec.json.encode(record), parents=True, reason="start a backup task")
     except KvorumError as error:
-        log.warning("cannot record the start of %s: %s", report.upid, error)
+        log.warning("cannot record the start of %s: %s", upid, error)
 
 
-async def withdraw(report: Report) -> None:
-    """Delete a task's record. If that fails, the node's `Watcher` deletes it later."""
+async def withdraw(context: OperationContext, upid: str) -> None:
+    """Delete a task's record. If that fails, a later check of a `Watcher` deletes it."""
     with suppress(KvorumError):
-        await report.host.store.delete(_path(report), reason="end a backup")
+        await context.store.delete(_path(upid), reason="end a backup task")
 
 
 class Watcher:
-    """Deletes this node's stale records, and reports the tasks of the nodes that `is_offline` finds."""
+    """Deletes this node's stale records, and reports the tasks of the nodes whose UID `is_offline` accepts."""
 
     def __init__(
         self,
@@ -84,14 +86,16 @@ class Watcher:
         earlier = self._suspects
         self._suspects = set()
         for path, record in (await self._records()).items():
-            if record.node == self._host.node():
+            if record.node_uid == self._host.node_uid():
                 if not self._tasks.is_running(record.task):
-                    await store.delete(path, reason="end a backup")
+                    await withdraw(self._host, record.task)
             # The read needs quorum. Without it, this node is the one that is offline.
-            elif await self._is_offline(record.node) and (await load(store, path, linearizable=True))[1]:
+            elif await self._is_offline(record.node_uid) and (await load(store, path, linearizable=True))[1]:
                 self._suspects.add(path)
                 if path in earlier:
-                    await self._report(path, record)
+                    # The record goes last, so that the next leader reports the task if this one crashes.
+                    await report_interrupted(self._host, self._notify, record.arguments, offline_node=record.node)
+                    await withdraw(self._host, record.task)
 
     async def _records(self) -> dict[str, Record]:
         records = {}
@@ -100,10 +104,3 @@ class Watcher:
                 with suppress(msgspec.DecodeError):
                     records[entry.path] = msgspec.json.decode(entry.content, type=Record)
         return records
-
-    async def _report(self, path: str, record: Record) -> None:
-        try:
-            await self._host.store.delete(path, reason="report a lost backup")
-        except NotFound:
-            return
-        await report_interrupted(self._host, self._notify, record.arguments, offline_node=record.node)

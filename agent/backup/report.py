@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from agent.guests.context import OperationContext
 from agent.notifications.config import Entry
 from agent.notifications.matching import Notification
+from agent.notifications.sources import of_failed_task
 from agent.notifications.transports import Sender, send
 from agent.store.edit import load
 from agent.tasks import UndoStep
@@ -105,12 +106,22 @@ class Report:
 async def report_interrupted(
     context: OperationContext, notify: Notify, arguments: Mapping[str, str], *, offline_node: str = ""
 ) -> None:
-    """Report a task that this node's agent did not finish, or one of `offline_node`."""
+    """Report a task that this node's agent did not finish, or one of `offline_node`.
+
+    The run of a verification or copy job has no argument `vmids`.
+    """
+    cause = f"node {offline_node} went offline" if offline_node else "the agent stopped"
+    if "vmids" not in arguments:
+        run = Run(float(arguments["time"]), Status.failed, f"{cause} during the run", arguments["task"])
+        # A node's own interrupted task notifies like any other.
+        if offline_node:
+            await notify(of_failed_task(run.task, offline_node, run.message, time.time()))
+        await results.record(context, path_of(JOBS, arguments["job"]), run)
+        return
     report = Report(context, notify, arguments["task"], [], arguments["job"], float(arguments["time"]))
     report.node = offline_node
     report.storage = arguments.get("storage", "")
     report.mailto = arguments.get("mailto", "")
-    cause = f"node {offline_node} went offline" if offline_node else "the agent stopped"
     report.errors.append(f"{cause} during the backup")
     for vmid in map(int, filter(None, arguments["vmids"].split(","))):
         if results.decode((await load(context.store, path_of(GUESTS, vmid)))[0]).success_time_s < int(report.time_s):

@@ -7,15 +7,16 @@ from functools import partial
 from agent.background import uninterrupted
 from agent.guests.context import OperationContext
 from agent.storage.driver import StorageOptions
-from agent.tasks import TaskHandle, TaskRunner
+from agent.tasks import TaskHandle, TaskRunner, UndoStep
 from kvorum.config.backup import COPY_JOB
 from kvorum.config.problems import Problem
 from kvorum.errors import KvorumError, NotFound, TaskFailed
 
-from . import results
+from . import lost_runs, results
 from .copies import copy_backups
 from .job_runs import reporter
 from .jobs import DueRun, still_active
+from .report import REPORT_INTERRUPTED
 from .results import JOBS, Run, Status, path_of
 from .verifications import verify_all
 
@@ -76,6 +77,9 @@ class StorageJobRunner:
         try:
             if problem or isinstance(options := due.options, Problem):
                 raise TaskFailed(problem)
+            arguments = {"task": handle.upid, "job": due.job, "time": str(due.time_s)}
+            handle.leave(UndoStep(kind=REPORT_INTERRUPTED, arguments=arguments))
+            await lost_runs.announce(self._context, handle.upid, arguments)
             if due.type == COPY_JOB:
                 await copy_backups(self._context, handle, options)
             else:
@@ -86,4 +90,8 @@ class StorageJobRunner:
             run = Run(due.time_s, failure, message, handle.upid)
             raise
         finally:
-            await uninterrupted(lambda: results.record(self._context, path_of(JOBS, due.job), run))
+            await uninterrupted(partial(self._finish, due.job, run))
+
+    async def _finish(self, job: str, run: Run) -> None:
+        await results.record(self._context, path_of(JOBS, job), run)
+        await lost_runs.withdraw(self._context, run.task)

@@ -79,11 +79,12 @@ class BackupRun:
         report = self.report
         report.storage = self.options["storage"]
         report.mailto = self.options.mailto()
-        self.handle.leave(report.recovery_step())
+        step = report.recovery_step()
+        self.handle.leave(step)
         for warning in (*self.defaults.warnings, *self.options.warnings().values()):
             self.handle.warn(warning)
         try:
-            await lost_runs.announce(report)
+            await lost_runs.announce(report.host, report.upid, step.arguments)
             await self._attempt("job", self._run_locked([*report.pending]))
         except BaseException as error:
             report.errors.append(_describe(error))
@@ -99,7 +100,7 @@ class BackupRun:
 
     async def _report(self) -> None:
         await self.report.finish(notify_success=self.options["mailnotification"] == "always")
-        await lost_runs.withdraw(self.report)
+        await lost_runs.withdraw(self.report.host, self.report.upid)
 
     async def _attempt(self, subject: str, work: Awaitable[None], log: GuestLog | None = None) -> str:
         """Run a part of the task, and return its error or an empty string."""

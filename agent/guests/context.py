@@ -60,6 +60,7 @@ async def _no_other_nodes(*_arguments: object) -> NoReturn:
 @dataclass(kw_only=True)
 class OperationContext:
     node: Callable[[], NodeName]
+    node_uid: Callable[[], str] = str
     store: OperationStore
     inventory: Inventory
     drivers: Mapping[GuestKind, GuestDriver]

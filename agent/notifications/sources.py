@@ -10,6 +10,7 @@ from datetime import UTC, datetime
 
 from agent.events.detector import Kind
 from agent.events.hub import PublishedEvent
+from kvorum.upid import Upid
 
 from .matching import Notification
 
@@ -55,7 +56,7 @@ class AlertState:
         event = published.what
         match event.kind:
             case Kind.task if event.node == here.name and event.details.get("state") in _FAILED:
-                return _of_task(published)
+                return of_failed_task(event.subject, event.node, event.details.get("status", ""), published.time_s)
             case Kind.ha if here.is_leader:
                 return _of_ha(published, here)
             case _:
@@ -172,20 +173,15 @@ class AlertState:
         return _notification("warning", title, text, about=("node", here.name), now_s=now_s)
 
 
-def _of_task(published: PublishedEvent) -> Notification:
-    event = published.what
-    details = event.details
-    what = f"{details['type']} {details['id']}".strip()
-    text = (
-        f"{details.get('status', '')}\n\nStarted by {details['user']} on {event.node}.\nkvorum task log "
-        f"{event.subject}\n"
-    )
+def of_failed_task(upid: str, node: str, status: str, time_s: float) -> Notification:
+    task = Upid.parse(upid)
+    what = f"{task.type} {task.subject}".strip()
     return Notification(
         severity="error",
-        title=f"Task {what} failed on {event.node}",
-        message=text,
-        time_s=published.time_s,
-        fields={"type": "task", "hostname": event.node, "task-type": details["type"], "guest": details["id"]},
+        title=f"Task {what} failed on {node}",
+        message=f"{status}\n\nStarted by {task.user} on {node}.\nkvorum task log {upid}\n",
+        time_s=time_s,
+        fields={"type": "task", "hostname": node, "task-type": task.type, "guest": task.subject},
     )
 
 

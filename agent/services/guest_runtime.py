@@ -114,6 +114,7 @@ class GuestRuntime:
         self.storages = StorageLoader(context.store, context.paths.clusterfs_socket, guests.node, guests, cached).load
         self.host = OperationContext(
             node=guests.node,
+            node_uid=lambda: context.require_identity().uid,
             store=store,
             inventory=inventory,
             drivers={GuestKind.vm: self.vms, GuestKind.container: self.containers},

@@ -46,10 +46,10 @@ class Registry:
         members, here = (await self.context.store.status()).members, self.context.require_identity().name
         return {one.name: one.connected or one.name == here for one in members if not one.witness}
 
-    async def has_lost(self, node: str) -> bool:
-        """Return whether this node leads and has no link to `node`. A link between two followers is not needed."""
+    async def has_lost(self, uid: str) -> bool:
+        """Return whether this node leads and has no link to a node. A link between two followers is not needed."""
         status = await self.context.store.status()
-        is_connected = any(one.name == node and one.connected for one in status.members)
+        is_connected = any(one.uid == uid and one.connected for one in status.members)
         return status.leader_uid == status.self_uid and not is_connected
 
     def add_loop(self, name: str, loop: Loop) -> None:

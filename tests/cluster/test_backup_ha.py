@@ -7,6 +7,7 @@ import pytest
 
 from agent.backup import lost_runs
 from agent.backup.results import JOBS, History, Run, Status, path_of
+from kvorum.config.backup import VERIFY_JOB
 from kvorum.v1.guest_pb2 import GUEST_KIND_VM
 
 from cluster.backup_site import Site, backup_lab
@@ -69,3 +70,39 @@ def test_a_new_job_does_not_get_the_late_result_of_a_deleted_one(site):
     site.client.store.write(path_of(JOBS, "j"), msgspec.json.encode(late), parents=True)
     site.client.backups.create_job("j", {"schedule": "yearly", "all": "1", "storage": "nas"})
     assert [job.last_result.status for job in site.client.backups.jobs()] == [""]
+
+
+def test_a_verification_job_fails_if_its_node_dies(lab, site):
+    site.vm(start=False)
+    site.back_up(compress="zstd")
+    (stalled := lab.layout.shared / "zstd").write_text("#!/bin/sh\ntouch /srv/shared/waiting; sleep 600\n")
+    stalled.chmod(0o755)
+    lab.node("n2").run(["mount", "--bind", "/srv/shared/zstd", "/usr/bin/zstd"])
+    site.client.backups.create_job("v", {"schedule": "yearly", "storage": "nas", "node": "n2"}, job_type=VERIFY_JOB)
+    site.client.backups.run_job("v", job_type=VERIFY_JOB)
+    until((lab.layout.shared / "waiting").exists, "the verification starts")
+    lab.node("n2").kill()
+
+    def message():
+        return site.client.backups.jobs(job_type=VERIFY_JOB)[0].last_result.message
+
+    until(lambda: message() == "node n2 went offline during the run", "the lost run is reported", max_wait_s=120)
+
+
+def test_a_renamed_node_does_not_count_as_offline(lab, site):
+    site.vm(start=False)
+    hook = lab.layout.shared / "hook"
+    hook.write_text(
+        '#!/bin/sh\ncd /srv/shared\n[ "$1" != job-end ] || { touch waiting; until [ -e go ]; do sleep 1; done; }\n'
+    )
+    hook.chmod(0o755)
+    site.client.backups.create_job(
+        "j", {"schedule": "yearly", "all": "1", "storage": "nas", "script": "/srv/shared/hook"}
+    )
+    site.client.backups.run_job("j")
+    until((lab.layout.shared / "waiting").exists, "the backup starts")
+    site.client.cluster.rename_node("n1", "rack1")
+    time.sleep(2 * lost_runs.POLL_S + 10)
+    (lab.layout.shared / "go").touch()
+    until(lambda: site.client.backups.jobs()[0].last_result.status, "the run ends")
+    assert site.client.backups.jobs()[0].last_result.status == "ok"

@@ -3,12 +3,13 @@
 import asyncio
 import random
 import time
+from functools import partial
 from types import SimpleNamespace
 
 import msgspec
 import pytest
 
-from agent.backup import lost_runs, results
+from agent.backup import cluster_config, lost_runs, results, storage_jobs
 from agent.backup.job_runs import JobRunner, RunPlan, plan_run
 from agent.backup.jobs import DueRun, Scheduler
 from agent.backup.report import Report, report_interrupted
@@ -18,7 +19,7 @@ from agent.doctor.config_files import check_store
 from agent.notifications import transports
 from agent.tasks import TaskRunner
 from clusterfs import cluster_time
-from kvorum.config.backup import BackupOptions
+from kvorum.config.backup import COPY_JOB, VERIFY_JOB, BackupOptions
 from kvorum.errors import NoQuorum, NotFound
 
 ONLINE = {"n1": True, "n2": True, "n3": False}
@@ -59,7 +60,8 @@ class Node:
             return ONLINE
 
         self.sent, self.tasks = [], TaskRunner("n1", path)
-        self.host = SimpleNamespace(store=Store(), node=lambda: "n1", inventory=SimpleNamespace(all=guests))
+        self.host = SimpleNamespace(store=Store(), node=lambda: "n1", node_uid=lambda: "uid-n1")
+        self.host.inventory = SimpleNamespace(all=guests)
         self.context = BackupContext(self.host, str, notify, None, None)
         self.runner = JobRunner(self.context, self.tasks, online)
 
@@ -122,14 +124,16 @@ async def test_an_interrupted_task_names_the_remaining_guests(node):
     assert [node.last(name) for name in ("j", 100, 101)] == [Status.failed, Status.ok, Status.failed]
 
 
-async def announce(node, name):
+async def announce(node, name, arguments=None):
     """Record a running task of the node `name`, and return a watcher on n1 and what it knows about the nodes."""
-    host = SimpleNamespace(store=node.host.store, node=lambda: name)
-    await lost_runs.announce(Report(host, None, "upid", [300], "j"))
+    host = SimpleNamespace(store=node.host.store, node=lambda: name, node_uid=lambda: f"uid-{name}")
+    await lost_runs.announce(
+        host, "upid", arguments or Report(host, None, "upid", [300], "j").recovery_step().arguments
+    )
     nodes = dict(ONLINE)
 
-    async def is_offline(name):
-        return not nodes.get(name)
+    async def is_offline(uid):
+        return not nodes.get(uid.removeprefix("uid-"))
 
     return lost_runs.Watcher(node.host, node.context.notify, node.tasks, is_offline), nodes
 
@@ -142,6 +146,56 @@ async def test_the_task_of_an_offline_node_is_reported_once(node, name):
     (sent,) = node.sent
     assert sent.title == f"Backup failed on {name}" and sent.fields["hostname"] == name
     assert f"node {name} went offline" in sent.message and node.last("j") is node.last(300) is Status.failed
+
+
+async def test_a_leader_that_crashes_while_it_reports_leaves_the_task_to_the_next(node, monkeypatch):
+    async def crash(*arguments, **options):
+        raise asyncio.CancelledError
+
+    watcher, _ = await announce(node, "n3")
+    await watcher.check()
+    with monkeypatch.context() as patch, pytest.raises(asyncio.CancelledError):
+        patch.setattr(lost_runs, "report_interrupted", crash)
+        await watcher.check()
+    await watcher.check()
+    assert len(node.sent) == 1 and node.last("j") is Status.failed
+
+
+@pytest.mark.parametrize(("job_type", "task_type"), [(COPY_JOB, "copybackups"), (VERIFY_JOB, "verifybackups")])
+async def test_an_interrupted_storage_job_fails(node, monkeypatch, job_type, task_type):
+    async def stall(*arguments, **options):
+        started.set()
+        await asyncio.Event().wait()
+
+    started = asyncio.Event()
+    monkeypatch.setattr(storage_jobs, "copy_backups", stall)
+    monkeypatch.setattr(storage_jobs, "verify_all", stall)
+    storages = SimpleNamespace(options=lambda name: SimpleNamespace(nodes=(), is_shared=True))
+    node.host.storages = partial(asyncio.sleep, 0, storages)
+    runner = storage_jobs.StorageJobRunner(node.host, node.tasks, partial(asyncio.sleep, 0, ONLINE))
+    upid = await runner.start(DueRun("j", BackupOptions(storage="nas"), 1000, type=job_type))
+    await started.wait()
+    (step,) = node.tasks.get(upid).undo
+    assert await node.host.store.list(lost_runs.RUNNING)
+    await report_interrupted(node.host, node.context.notify, step.arguments)
+    assert node.last("j") is Status.failed and not node.sent
+    node.tasks.cancel(upid)
+    await node.error(upid)
+    assert not await node.host.store.list(lost_runs.RUNNING)
+
+    watcher, _ = await announce(node, "n3", step.arguments)
+    for _ in range(4):
+        await watcher.check()
+    (sent,) = node.sent
+    assert sent.title == f"Task {task_type} failed on n3" and "node n3 went offline" in sent.message
+
+
+async def test_a_backup_of_the_configuration_has_no_running_tasks(node, tmp_path):
+    node.host.store.files["jobs.cfg"] = b"# jobs\n"
+    node.host.inventory.all = lambda **options: asyncio.sleep(0)
+    await announce(node, "n2")
+    await cluster_config.export(node.host, tar := tmp_path / "config.tar")
+    assert [*cluster_config.read_files(tar.read_bytes())] == ["jobs.cfg"]
 
 
 async def test_a_short_absence_does_not_fail_a_task(node):
