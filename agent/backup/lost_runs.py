@@ -16,8 +16,9 @@ from agent.store.edit import load
 from agent.tasks import TaskRunner
 from kvorum.errors import KvorumError, NotFound
 
+from . import results
 from .report import Notify, report_interrupted
-from .results import path_of
+from .results import JOBS, Run, Status, path_of
 
 log = logging.getLogger(__name__)
 
@@ -57,7 +58,7 @@ async def withdraw(context: OperationContext, upid: str) -> None:
 
 
 class Watcher:
-    """Deletes this node's stale records, and reports the tasks of the nodes whose UID `is_offline` accepts."""
+    """Settles this node's stale records, and reports the tasks of the nodes whose UID `is_offline` accepts."""
 
     def __init__(
         self,
@@ -87,7 +88,7 @@ class Watcher:
         self._suspects = set()
         for path, record in (await self._records()).items():
             if record.node_uid == self._host.node_uid():
-                if not self._tasks.is_running(record.task):
+                if not self._tasks.is_running(record.task) and await self._record_failure(record):
                     await withdraw(self._host, record.task)
             # The read needs quorum. Without it, this node is the one that is offline.
             elif await self._is_offline(record.node_uid) and (await load(store, path, linearizable=True))[1]:
@@ -96,6 +97,14 @@ class Watcher:
                     # The record goes last, so that the next leader reports the task if this one crashes.
                     await report_interrupted(self._host, self._notify, record.arguments, offline_node=record.node)
                     await withdraw(self._host, record.task)
+
+    async def _record_failure(self, record: Record) -> bool:
+        """Store a job's failure that its task could not store. Return False if that is still impossible."""
+        job = record.arguments["job"]
+        if not (job and self._tasks.knows(record.task) and (error := self._tasks.get(record.task).error)):
+            return True
+        run = Run(float(record.arguments["time"]), Status.failed, error, record.task)
+        return await results.record(self._host, path_of(JOBS, job), run)
 
     async def _records(self) -> dict[str, Record]:
         records = {}

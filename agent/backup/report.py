@@ -47,6 +47,8 @@ class Report:
     mail_error: str = ""
     # The task's node, if it is not this one.
     node: str = ""
+    # False if the job's result could not be stored.
+    is_recorded: bool = True
 
     def recovery_step(self) -> UndoStep:
         """Return the step that reports the task if the agent stops before it has finished."""
@@ -74,7 +76,7 @@ class Report:
             await self._mail(notification)
         if self.job:
             run = Run(self.time_s, status, "; ".join([*self.errors, *self.warnings]), self.upid, storage=self.storage)
-            await results.record(self.host, path_of(JOBS, self.job), run)
+            self.is_recorded = await results.record(self.host, path_of(JOBS, self.job), run)
         for vmid in [*self.pending]:
             await self.record_guest(vmid, failure, cause)
 
@@ -115,7 +117,7 @@ async def report_interrupted(
         run = Run(float(arguments["time"]), Status.failed, f"{cause} during the run", arguments["task"])
         # A node's own interrupted task notifies like any other.
         if offline_node:
-            await notify(of_failed_task(run.task, offline_node, run.message, time.time()))
+            await notify(of_failed_task(run.task, offline_node, f"job {arguments['job']}: {run.message}", time.time()))
         await results.record(context, path_of(JOBS, arguments["job"]), run)
         return
     report = Report(context, notify, arguments["task"], [], arguments["job"], float(arguments["time"]))

@@ -75,8 +75,8 @@ def decode(content: bytes) -> History:
         return History(runs=(Run(0, Status.warning, "the recorded result is unreadable"),))
 
 
-async def record(context: OperationContext, path: str, run: Run) -> None:
-    """Store a result. A failure, as without quorum, is only a warning."""
+async def record(context: OperationContext, path: str, run: Run) -> bool:
+    """Store a result, and return whether that worked. A failure, as without quorum, is only a warning."""
     run = msgspec.structs.replace(run, message=run.message.encode(errors="replace").decode()[:_MESSAGE_MAX])
 
     def edit(content: bytes) -> tuple[None, bytes]:
@@ -86,6 +86,8 @@ async def record(context: OperationContext, path: str, run: Run) -> None:
         await change(context.store, path, edit, reason="record a backup result")
     except KvorumError as error:
         warn(f"cannot record the result in {path}: {error.message}")
+        return False
+    return True
 
 
 async def load_all(context: OperationContext, directory: str) -> dict[str, History]:

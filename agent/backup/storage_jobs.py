@@ -86,12 +86,13 @@ class StorageJobRunner:
                 days = options.number("outdated-after")
                 await verify_all(self._context, handle, storage=options["storage"], archive="", outdated_days=days)
         except (Exception, asyncio.CancelledError) as error:
-            message = error.message if isinstance(error, KvorumError) else str(error) or "the task was cancelled"
+            cancelled = "the agent stopped during the run" if self._tasks.is_closing else "the task was cancelled"
+            message = error.message if isinstance(error, KvorumError) else str(error) or cancelled
             run = Run(due.time_s, failure, message, handle.upid)
             raise
         finally:
             await uninterrupted(partial(self._finish, due.job, run))
 
     async def _finish(self, job: str, run: Run) -> None:
-        await results.record(self._context, path_of(JOBS, job), run)
-        await lost_runs.withdraw(self._context, run.task)
+        if await results.record(self._context, path_of(JOBS, job), run):
+            await lost_runs.withdraw(self._context, run.task)

@@ -100,7 +100,8 @@ class BackupRun:
 
     async def _report(self) -> None:
         await self.report.finish(notify_success=self.options["mailnotification"] == "always")
-        await lost_runs.withdraw(self.report.host, self.report.upid)
+        if self.report.is_recorded:
+            await lost_runs.withdraw(self.report.host, self.report.upid)
 
     async def _attempt(self, subject: str, work: Awaitable[None], log: GuestLog | None = None) -> str:
         """Run a part of the task, and return its error or an empty string."""

@@ -14,12 +14,12 @@ from agent.backup.job_runs import JobRunner, RunPlan, plan_run
 from agent.backup.jobs import DueRun, Scheduler
 from agent.backup.report import Report, report_interrupted
 from agent.backup.results import History, Run, Status
-from agent.backup.vzdump import BackupContext
+from agent.backup.vzdump import BackupContext, BackupRun
 from agent.doctor.config_files import check_store
 from agent.notifications import transports
 from agent.tasks import TaskRunner
 from clusterfs import cluster_time
-from kvorum.config.backup import COPY_JOB, VERIFY_JOB, BackupOptions
+from kvorum.config.backup import COPY_JOB, JOB_TYPE, VERIFY_JOB, BackupOptions
 from kvorum.errors import NoQuorum, NotFound
 
 ONLINE = {"n1": True, "n2": True, "n3": False}
@@ -161,8 +161,9 @@ async def test_a_leader_that_crashes_while_it_reports_leaves_the_task_to_the_nex
     assert len(node.sent) == 1 and node.last("j") is Status.failed
 
 
-@pytest.mark.parametrize(("job_type", "task_type"), [(COPY_JOB, "copybackups"), (VERIFY_JOB, "verifybackups")])
-async def test_an_interrupted_storage_job_fails(node, monkeypatch, job_type, task_type):
+async def start_stalled(node, monkeypatch, job_type):
+    """Start a run of the job `j` that does not end, and return its task."""
+
     async def stall(*arguments, **options):
         started.set()
         await asyncio.Event().wait()
@@ -170,11 +171,42 @@ async def test_an_interrupted_storage_job_fails(node, monkeypatch, job_type, tas
     started = asyncio.Event()
     monkeypatch.setattr(storage_jobs, "copy_backups", stall)
     monkeypatch.setattr(storage_jobs, "verify_all", stall)
+    monkeypatch.setattr(BackupRun, "_run_locked", stall)
     storages = SimpleNamespace(options=lambda name: SimpleNamespace(nodes=(), is_shared=True))
     node.host.storages = partial(asyncio.sleep, 0, storages)
     runner = storage_jobs.StorageJobRunner(node.host, node.tasks, partial(asyncio.sleep, 0, ONLINE))
-    upid = await runner.start(DueRun("j", BackupOptions(storage="nas"), 1000, type=job_type))
+    due = DueRun("j", BackupOptions(storage="nas", vmid="100"), 1000, type=job_type)
+    upid = await (node.runner if job_type == JOB_TYPE else runner).start(due)
     await started.wait()
+    return upid
+
+
+@pytest.mark.parametrize("job_type", [JOB_TYPE, COPY_JOB, VERIFY_JOB])
+async def test_a_failure_is_recorded_once_the_store_is_back(node, monkeypatch, job_type):
+    async def write(*arguments, **options):
+        raise NoQuorum
+
+    upid = await start_stalled(node, monkeypatch, job_type)
+    with monkeypatch.context() as patch:
+        patch.setattr(node.host.store, "write", write)
+        node.tasks.cancel(upid)
+        await node.error(upid)
+        await (watcher := lost_runs.Watcher(node.host, node.context.notify, node.tasks, None)).check()
+    assert node.last("j") is None
+    await watcher.check()
+    assert node.last("j") is Status.failed and not await node.host.store.list(lost_runs.RUNNING)
+
+
+async def test_a_stopping_agent_is_not_reported_as_a_cancellation(node, monkeypatch):
+    await start_stalled(node, monkeypatch, COPY_JOB)
+    await node.tasks.close()
+    (run,) = results.decode(node.host.store.files[results.path_of(results.JOBS, "j")]).runs
+    assert run.message == "the agent stopped during the run"
+
+
+@pytest.mark.parametrize(("job_type", "task_type"), [(COPY_JOB, "copybackups"), (VERIFY_JOB, "verifybackups")])
+async def test_an_interrupted_storage_job_fails(node, monkeypatch, job_type, task_type):
+    upid = await start_stalled(node, monkeypatch, job_type)
     (step,) = node.tasks.get(upid).undo
     assert await node.host.store.list(lost_runs.RUNNING)
     await report_interrupted(node.host, node.context.notify, step.arguments)
@@ -187,7 +219,7 @@ async def test_an_interrupted_storage_job_fails(node, monkeypatch, job_type, tas
     for _ in range(4):
         await watcher.check()
     (sent,) = node.sent
-    assert sent.title == f"Task {task_type} failed on n3" and "node n3 went offline" in sent.message
+    assert sent.title == f"Task {task_type} failed on n3" and "job j: node n3 went offline" in sent.message
 
 
 async def test_a_backup_of_the_configuration_has_no_running_tasks(node, tmp_path):
